@@ -303,6 +303,16 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
+    /// The start would replace an orchestration whose name has the rule `once`.
+    #[doc(hidden)]
+    #[error(
+        "orchestration instance already exists: {instance}; its name has the rule once, so no start replaces it; choose \
+         another id, or purge the instance"
+    )]
+    RunsOnce {
+        /// Id of the instance.
+        instance: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -425,6 +435,7 @@ results! {
     140 => Err Rejection::Cancelling { instance: instance };
     141 => Err Rejection::Cancelled { instance: instance };
     142 => Err Rejection::Undoing { instance: instance };
+    150 => Err Rejection::RunsOnce { instance: instance };
 }
 
 #[cfg(test)]

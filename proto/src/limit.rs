@@ -28,6 +28,7 @@ impl Limit {
             || self.timeout_milliseconds.is_some()
             || self.batch.is_some()
             || self.deadline_milliseconds.is_some()
+            || self.once.is_some()
             || self.has_retry_option()
     }
 

@@ -54,6 +54,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::SetJobState(_)
         | Command::Terminate(_)
         | Command::Cancel(_)
+        | Command::Waive(_)
         | Command::WithdrawActivities(_)
         | Command::WithdrawAttempt(_)
         | Command::CopyEndRules(_)

@@ -59,4 +59,5 @@ calls! {
     TriggerSchedule,
     /// Any read that returns no payloads to a viewer. It has no gRPC method.
     ViewTaskHub,
+    WaiveHandler,
 }

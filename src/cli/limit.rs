@@ -26,6 +26,7 @@ const EXAMPLES: &str = "Examples:
   durahub hub limit default --activity '*' --retry-for 1d
   durahub hub limit default --activity charge-card --retry-except CardDeclined
   durahub hub limit default --orchestration order --deadline 3d
+  durahub hub limit default --orchestration payout --once yes
   durahub hub limit default --entity chat --batch 1
   durahub hub limit default --activity charge-card --lift";
 
@@ -240,6 +241,7 @@ pub(super) async fn run(
                 "deadline": limit.deadline().map(time_or_never),
                 "retryFor": limit.retry_for_milliseconds.map(retry_time_text),
                 "retryExcept": limit.retry_except,
+                "once": limit.once,
                 "batch": limit.batch,
                 "running": limit.concurrent.map(|_| running),
                 "waiting": waiting,
@@ -285,7 +287,19 @@ pub(super) async fn run(
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
     });
-    output::print(&(table + &retry_table(limits.iter().map(|(limit, ..)| limit))))
+    let all = || limits.iter().map(|(limit, ..)| limit);
+    output::print(&(table + &retry_table(all()) + &once_table(all())))
+}
+
+fn once_table<'a>(limits: impl Iterator<Item = &'a own::Limit>) -> String {
+    let rules: Vec<_> = limits.filter_map(|it| Some((&it.name, it.once?))).collect();
+    if rules.is_empty() {
+        return String::new();
+    }
+    let table = output::list(["ORCHESTRATION", "ONCE"], &rules, |(name, is_once)| {
+        [output::escape_controls(name), if *is_once { "yes" } else { "no" }.to_owned()]
+    });
+    format!("\n{table}")
 }
 
 /// The rules for retries have a table of their own, because their errors can be long texts.

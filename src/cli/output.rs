@@ -221,6 +221,7 @@ fn ending_rows(ending: &Ending) -> impl Iterator<Item = (&'static str, String)> 
         ("Deadline", ending.deadline_at.map(|at| time(Some(&at.into())))),
         ("Handler", handler.map(|(id, status)| format!("{id} ({})", status.name()))),
         ("Handler of", ending.handler_of.clone()),
+        ("Waived", ending.is_waived.then(|| "yes".to_owned())),
         (
             "Earlier handlers",
             Some(ending.earlier_handler_instance_ids.join(", ")).filter(|it| !it.is_empty()),

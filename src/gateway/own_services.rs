@@ -6,6 +6,7 @@ use std::time::Duration;
 use durahub_proto::own;
 use durahub_proto::own::entity_repair_service_server::EntityRepairService;
 use durahub_proto::own::entity_service_server::EntityService;
+use durahub_proto::own::handler_service_server::HandlerService;
 use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::retry_service_server::RetryService;
@@ -26,7 +27,7 @@ use crate::api::Api;
 use crate::api::actions::{ActionRequest, CancelOptions, ResetOptions};
 use crate::api::changes::{
     Actor, CallEntity, CallRequest, ControlStep, DeleteEntity, Done, InstanceAction, Operation,
-    ResendActivities, SendEvent, step_subject,
+    ResendActivities, SendEvent, WaiveHandler, step_subject,
 };
 use crate::api::hub_settings::retention_values;
 use crate::api::hubs::hub_file::NewSchedules;
@@ -382,6 +383,18 @@ impl EntityService for OwnServices {
     ) -> RpcResult<own::ListEntityLocksResponse> {
         let (hub, request, reservation) = open_call(&self.0, request).await?;
         self.0.list_entity_locks(hub, request, &reservation).await
+    }
+}
+
+#[tonic::async_trait]
+impl HandlerService for OwnServices {
+    async fn waive_handler(
+        &self,
+        request: Request<own::WaiveHandlerRequest>,
+    ) -> RpcResult<own::WaiveHandlerResponse> {
+        let describe = |it: own::WaiveHandlerRequest| Ok(WaiveHandler { id: it.instance_id });
+        let Done { output: handler_id, no_effect, .. } = self.apply(request, describe).await?.1;
+        Ok(Response::new(own::WaiveHandlerResponse { handler_id, was_waived: no_effect.is_some() }))
     }
 }
 

@@ -17,6 +17,7 @@ const FOREVER: &str = "forever";
 pub(crate) const COUNT: &str = "COUNT";
 pub(crate) const RATE: &str = "RATE";
 pub(crate) const TEXTS: &str = "TEXTS";
+pub(crate) const SWITCH: &str = "yes|no";
 const DURATION: &str = "DURATION";
 const ALL_KINDS: &[WorkKind] = &[WorkKind::Orchestrator, WorkKind::Activity, WorkKind::Entity];
 
@@ -131,6 +132,16 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         set: |limit, text| time_or_never(text).map(|it| limit.deadline_milliseconds = it),
     },
     LimitOption {
+        name: "once",
+        value_name: SWITCH,
+        help: "Let an id run only once: no start replaces an instance that runs or has completed, until it is purged. off: only \
+               the rule of a pattern such as * applies. no: not even that one",
+        kinds: &[WorkKind::Orchestrator],
+        is_per_tag: false,
+        get: |limit| limit.once.map(|it| if it { "yes" } else { "no" }.to_owned()),
+        set: |limit, text| switch(text).map(|it| limit.once = it),
+    },
+    LimitOption {
         name: "batch",
         value_name: COUNT,
         help: "How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow \
@@ -145,6 +156,11 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
 fn number<T: FromStr>(text: &str) -> Result<Option<T>, &'static str> {
     let number = (!choice::is(text, OFF)).then(|| text.trim().parse());
     number.transpose().map_err(|_| "write a number or off")
+}
+
+fn switch(text: &str) -> Result<Option<bool>, &'static str> {
+    let switch = (!choice::is(text, OFF)).then(|| choice::switch(text));
+    switch.transpose().map_err(|_| "write yes, no or off")
 }
 
 fn count(text: &str) -> Result<Option<u32>, &'static str> {

@@ -100,7 +100,7 @@ table! {
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],
-        "Handlers of cancels and failures that have failed, in partitions that this node leads.";
+        "Handlers of cancels and failures that have failed, and undoing ones that were terminated, in partitions that this node leads.";
     LONGEST_UNDOING = "durahub_longest_undoing_seconds", Gauge, ["hub"],
         "The longest time for which an active instance has waited for its undoing, in partitions that this node leads.";
     LONGEST_RETRY = "durahub_longest_retry_seconds", Gauge, ["hub"],

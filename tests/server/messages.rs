@@ -297,6 +297,7 @@ async fn rewind_and_restart_repeat_failed_work() {
         let request = wire::RestartInstanceRequest {
             instance_id: id.into(),
             restart_with_new_instance_id: new,
+            undo_anyway: false,
         };
         client.rpc().restart_instance(request).await.map(|answer| answer.into_inner().instance_id)
     };

@@ -30,6 +30,17 @@ pub struct WithdrawActivities {
     pub activities: Vec<u64>,
 }
 
+/// Says that a person has settled what a handler has left undone.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Waive {
+    /// The handler.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// Id of the instance that it handles. This instance hears of the waiver even if the handler no longer exists.
+    #[prost(string, tag = "2")]
+    pub handled: String,
+}
+
 /// Stores the rules of the metadata group in a partition, unless it has newer ones.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct CopyEndRules {

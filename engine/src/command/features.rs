@@ -171,4 +171,13 @@ features! {
     /// A limit can let the server retry an activity. A record says which activities a timer has overtaken.
     #[doc(hidden)]
     ServerRetries = 13;
+    /// An undoing is due until it has completed, or is waived. A repeated termination does not end the wait for running steps.
+    #[doc(hidden)]
+    Waivers = 13;
+    /// Terminations, cancels and jobs drop the activities that any end has left. Also the field `ControlStep::unawaited`.
+    #[doc(hidden)]
+    UnawaitedSteps = 13;
+    /// A limit can say that an id runs only once.
+    #[doc(hidden)]
+    Once = 13;
 }

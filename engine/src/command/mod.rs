@@ -24,7 +24,7 @@ pub use activities::{CompleteActivity, RecordLostDelivery, TaskId};
 #[doc(hidden)]
 pub use activities::{EndPauses, WithdrawAttempt};
 #[doc(hidden)]
-pub use cancels::{Cancel, CopyEndRules, WithdrawActivities};
+pub use cancels::{Cancel, CopyEndRules, Waive, WithdrawActivities};
 #[doc(hidden)]
 pub use features::BASELINE_COMMAND_SET;
 pub use features::{COMMAND_SET, Feature};
@@ -68,7 +68,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151, 152"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -268,6 +268,10 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "151")]
     WithdrawAttempt(WithdrawAttempt),
+    /// Waives the undoing of a handler.
+    #[doc(hidden)]
+    #[prost(message, tag = "152")]
+    Waive(Waive),
 }
 
 impl Command {

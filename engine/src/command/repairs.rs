@@ -119,6 +119,10 @@ pub struct ControlStep {
     /// For [`StepControl::Fail`]: the error.
     #[prost(message, optional, tag = "7")]
     pub failure: Option<wire::TaskFailureDetails>,
+    /// Set if the step is an activity whose generation has ended. `generation` and `step` then have no meaning.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "8")]
+    pub unawaited: Option<super::TaskId>,
 }
 
 /// A change of one open step.

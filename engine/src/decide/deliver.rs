@@ -6,7 +6,7 @@
 
 use prost::Message as _;
 
-use super::endings::{descendants, handlers, receipts, terminate};
+use super::endings::{descendants, handlers, receipts, terminate, waivers};
 use super::entities::{entity_calls, entity_queue};
 use super::instances::{children, raise_event, start};
 use super::repairs::{repair, repaired_handlers};
@@ -117,6 +117,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
             repaired_handlers::answer_handler(plan, &at, handler)
         }
         Some(MessageBody::HandlerMayRun(())) => repaired_handlers::receive_consent(plan, &at),
+        Some(MessageBody::HandlerWaived(handled)) => waivers::receive_waiver(plan, &at, &handled),
         None => {}
     }
 }

@@ -25,7 +25,7 @@ pub(super) use self::entities::signal_entity::request_ids_timer;
 pub(super) use self::instances::request_keys::expiry_timer;
 pub(super) use self::plan::Plan;
 
-use self::endings::{cancel, descendants, end_rules, purge, terminate};
+use self::endings::{cancel, descendants, end_rules, purge, terminate, waivers};
 use self::entities::{call_entity, delete_entity, entity_batch, signal_entity};
 use self::hubs::{counts, freeze, permits, records, terms};
 use self::instances::{
@@ -95,6 +95,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ExpireRuns(command) => earlier_runs::expire_runs(plan, &command),
         Command::Cancel(command) => cancel::cancel(plan, command),
         Command::WithdrawActivities(command) => cancel::withdraw_activities(plan, command),
+        Command::Waive(command) => waivers::waive(plan, &command),
         Command::CopyEndRules(command) => end_rules::copy_end_rules(plan, command),
         Command::Keyed(command) => request_keys::apply_once(plan, *command),
     }

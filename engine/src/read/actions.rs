@@ -21,6 +21,14 @@ pub(crate) fn has_unawaited_activities(
     has_carried || (record.keeps_activities && !TASKS.with(at).is_empty(view))
 }
 
+/// Whether a termination of an orchestration would drop an activity whose generation has ended.
+pub(crate) fn has_work_to_drop(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    match record.is_terminal() {
+        true => !TASKS.with(at).is_empty(view),
+        false => record.unawaited.as_ref().is_some_and(|it| it.carried > 0),
+    }
+}
+
 /// Returns the due time of the next timer, deadline or grace in the partition, in nanoseconds since the Unix epoch.
 pub fn next_due(view: &dyn View) -> Option<i64> {
     or_next_end(view, DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time))

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use durahub_proto::wire;
 
 use super::retries::{RetriedActivity, visit_retried};
-use super::{entity, head, metadata};
+use super::{entity, excerpt, head, metadata};
+use crate::command::TaskId;
 use crate::state::keys::Raw;
-use crate::state::tables::{ENTITY_QUEUES, INBOX, KEPT_EVENTS, TIMERS};
+use crate::state::tables::{ENTITY_QUEUES, INBOX, KEPT_EVENTS, TASKS, TIMERS};
 use crate::state::{FailedSignals, InstanceKey, InstanceRecord, QueueLane, QueuedRequest};
 use crate::view::{View, continue_if};
 
@@ -18,6 +19,10 @@ const OPERATIONS_MAX: usize = 50;
 
 /// A query reads no further rows after this number of bytes.
 const BYTES: usize = 256 << 10;
+
+/// A query reads this many unawaited activities, and stops earlier when their inputs have reached this size in bytes.
+const UNAWAITED_MAX: usize = 1000;
+const UNAWAITED_BYTES: usize = 8 << 20;
 
 /// Requests an orchestration or an entity, and the first events that wait for it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -46,6 +51,51 @@ pub struct DetailsAnswer {
     #[doc(hidden)]
     #[prost(message, repeated, tag = "5")]
     pub retries: Vec<RetriedActivity>,
+    /// The oldest open activities whose generations have ended.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "6")]
+    pub unawaited: Vec<UnawaitedActivity>,
+}
+
+/// An activity that still waits or runs, although its generation has ended.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct UnawaitedActivity {
+    /// Its key.
+    #[prost(message, required, tag = "1")]
+    pub key: TaskId,
+    /// Id of its event in the history of that generation.
+    #[prost(int32, tag = "2")]
+    pub task_id: i32,
+    /// Beginning of its name.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// Time at which it was scheduled, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "4")]
+    pub scheduled: i64,
+}
+
+fn unawaited_activities(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Vec<UnawaitedActivity> {
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    // The rows are sorted by generation.
+    TASKS.with(at).visit(view, |item, task| {
+        if item.generation == record.generation && !record.is_terminal() {
+            return continue_if(false);
+        }
+        bytes += task.input.as_ref().map_or(0, |it| it.len());
+        let (generation, number) = (item.generation, item.number);
+        found.push(UnawaitedActivity {
+            key: TaskId { hub: at.hub, instance: at.instance.clone(), generation, number },
+            task_id: task.task_id,
+            name: excerpt(&task.name).to_owned(),
+            scheduled: task.scheduled,
+        });
+        continue_if(found.len() < UNAWAITED_MAX && bytes < UNAWAITED_BYTES)
+    });
+    found
 }
 
 impl DetailsAnswer {
@@ -76,7 +126,9 @@ impl GetDetails {
                     true
                 });
             }
-            return DetailsAnswer { record, waiting, retries, ..Default::default() };
+            let unawaited =
+                record.iter().flat_map(|it| unawaited_activities(view, at, it)).collect();
+            return DetailsAnswer { record, waiting, retries, unawaited, ..Default::default() };
         }
         for lane in [QueueLane::Priority, QueueLane::Main] {
             let mut rows_left = OPERATIONS_MAX;
@@ -94,6 +146,6 @@ impl GetDetails {
         let record = entity(view, at);
         let entity = record.as_ref().map(|record| metadata(view, at, record, true));
         let failed_signals = record.and_then(|record| record.failed_signals);
-        DetailsAnswer { record: None, entity, waiting, failed_signals, retries: Vec::new() }
+        DetailsAnswer { entity, waiting, failed_signals, ..Default::default() }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{has_unawaited_activities, hub_closed, hub_frozen};
+use super::{has_unawaited_activities, has_work_to_drop, hub_closed, hub_frozen};
 use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
 use crate::state::{
     CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, Phase,
@@ -39,6 +39,15 @@ pub struct EndState {
     /// Number of such activities that were dropped.
     #[prost(uint64, tag = "9")]
     pub dropped_activities: u64,
+    /// See [`InstanceRecord::is_waived`].
+    #[prost(bool, tag = "10")]
+    pub is_waived: bool,
+    /// See [`EndRules::is_undoing`].
+    #[prost(bool, tag = "11")]
+    pub is_undoing: bool,
+    /// Whether this is a handler that a person must repair or waive.
+    #[prost(bool, tag = "12")]
+    pub needs_person: bool,
 }
 
 impl EndState {
@@ -56,7 +65,11 @@ impl EndState {
             undoing_since: record.undoing.as_ref().map(|it| it.since),
             earlier_handlers: record.earlier_handlers.clone(),
             undone_with: record.undone_with.clone(),
-            has_unawaited_activities: has_unawaited_activities(view, at, record),
+            has_unawaited_activities: has_unawaited_activities(view, at, record)
+                || has_work_to_drop(view, at, record),
+            is_waived: record.is_waived,
+            is_undoing: is_undoing(view, at.hub, record),
+            needs_person: needs_person(view, at.hub, record),
             dropped_activities: record.unawaited.as_ref().map_or(0, |it| it.dropped_count),
         };
         (state != EndState::default()).then(|| Box::new(state))
@@ -71,6 +84,31 @@ pub fn end_rules(view: &dyn View) -> BTreeMap<HubId, EndRules> {
 /// Returns `None` if the task hub has never had a rule.
 pub fn end_rules_of(view: &dyn View, hub: HubId) -> Option<EndRules> {
     END_RULES.get(view, hub)
+}
+
+/// Reads the rules only for a handler or its descendant, so that other orchestrations cost no read.
+fn rules_of_handler(view: &dyn View, hub: HubId, record: &InstanceRecord) -> Option<EndRules> {
+    record.handler_of.as_ref().map(|_| end_rules_of(view, hub).unwrap_or_default())
+}
+
+/// See [`EndRules::is_undoing`].
+pub(crate) fn is_undoing(view: &dyn View, hub: HubId, record: &InstanceRecord) -> bool {
+    rules_of_handler(view, hub, record).is_some_and(|rules| rules.is_undoing(record))
+}
+
+/// See [`InstanceRecord::needs_person`].
+pub(crate) fn needs_person(view: &dyn View, hub: HubId, record: &InstanceRecord) -> bool {
+    rules_of_handler(view, hub, record).is_some_and(|rules| record.needs_person(&rules))
+}
+
+/// If an undoing is due, returns the id of its handler. The orchestration is this handler, or its instance.
+pub(crate) fn due_handler<'a>(
+    view: &dyn View,
+    at: &'a InstanceKey,
+    record: &'a InstanceRecord,
+) -> Option<&'a String> {
+    let is_due = rules_of_handler(view, at.hub, record).is_some_and(|rules| record.is_due(&rules));
+    if is_due { Some(&at.instance) } else { record.due_handler() }
 }
 
 /// Whether a partition needs a copy of these rules.

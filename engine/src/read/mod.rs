@@ -30,10 +30,10 @@ pub(crate) mod tombstones;
 mod tree;
 mod turn;
 
-pub(crate) use actions::has_unawaited_activities;
 #[doc(hidden)]
 pub use actions::next_skip;
 pub use actions::{children, next_due, next_due_of_instances, task};
+pub(crate) use actions::{has_unawaited_activities, has_work_to_drop};
 #[doc(hidden)]
 pub use answers::oldest_run;
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
@@ -42,10 +42,14 @@ pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete
 pub use counts::{CountByName, CountByNameAnswer};
 pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
+#[doc(hidden)]
+pub use details::UnawaitedActivity;
 pub use details::{DetailsAnswer, GetDetails};
 #[doc(hidden)]
 pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules, oldest_undoings};
-pub(crate) use ends::{current_deadline, first_end_of, next_end};
+pub(crate) use ends::{
+    current_deadline, due_handler, first_end_of, is_undoing, needs_person, next_end,
+};
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 #[doc(hidden)]
 pub use entity::calls_in;

@@ -6,7 +6,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use durahub_proto::wire::history_event::EventType;
 use prost::Message as _;
 
-use super::{EarlierGenerations, earlier_generations, head};
+use super::{EarlierGenerations, due_handler, earlier_generations, has_work_to_drop, head};
 use crate::command::PurgeTarget;
 use crate::event::event_type;
 use crate::state::message::{ChildRef, ParentRef};
@@ -61,6 +61,14 @@ pub struct TreeNode {
     /// The parent of the orchestration. Older versions never set this field.
     #[prost(message, optional, tag = "7")]
     pub parent: Option<ParentRef>,
+    /// Whether a termination would drop an activity that the orchestration has not awaited.
+    #[doc(hidden)]
+    #[prost(bool, tag = "8")]
+    pub has_work_to_drop: bool,
+    /// Set while an undoing is due: the id of its handler, which can be this orchestration.
+    #[doc(hidden)]
+    #[prost(string, optional, tag = "9")]
+    pub due_handler: Option<String>,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -97,6 +105,8 @@ pub fn tree_node(
         terminating,
         earlier,
         parent: record.parent_ref(),
+        has_work_to_drop: has_work_to_drop(view, &at, &record),
+        due_handler: due_handler(view, &at, &record).cloned(),
     };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));

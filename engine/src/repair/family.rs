@@ -43,6 +43,9 @@ pub struct Preview {
     /// Set if the cause of the refusal was undone.
     #[doc(hidden)]
     pub undone: Option<UndoneBy>,
+    /// The children that no longer exist, each with a handler that may still be due. The caller must ask these handlers.
+    #[doc(hidden)]
+    pub lost_handlers: Vec<(String, String)>,
 }
 
 impl Preview {
@@ -117,6 +120,7 @@ impl Preview {
         self.hazards.include(answer.hazards.unwrap_or_default());
         self.steps.extend(answer.steps);
         self.senders.extend(answer.senders);
+        self.lost_handlers.extend(answer.lost_handler.map(|it| (instance.to_owned(), it)));
         self.searches.extend(answer.further_children);
         answer.children.into_iter().for_each(|check| self.add_check(check));
     }

@@ -11,7 +11,7 @@ use crate::command::{RepairOptions, Revision};
 use crate::event::time_of;
 use crate::read::{self, EarlierGenerations, excerpt};
 use crate::state::message::ParentRef;
-use crate::state::{InstanceKey, InstanceRecord, SkipReason};
+use crate::state::{InstanceKey, InstanceRecord, Rerun, SkipReason};
 use crate::view::View;
 
 /// A preview searches the start of a child among this many messages. Beyond them, it takes a missing child for a purged one.
@@ -55,6 +55,22 @@ pub struct GetRepair {
     /// Whether the parent's outbox has a message to this child, which may be its start.
     #[prost(bool, tag = "8")]
     pub has_message: bool,
+    /// Whether the command will follow the table of obstacles, because all nodes know it.
+    #[doc(hidden)]
+    #[prost(bool, tag = "9")]
+    pub has_obstacles: bool,
+    /// Whether the repair is a restart. Only an obstacle refuses it.
+    #[doc(hidden)]
+    #[prost(bool, tag = "10")]
+    pub is_restart: bool,
+    /// Whether this restart has a new id.
+    #[doc(hidden)]
+    #[prost(bool, tag = "11")]
+    pub is_copy: bool,
+    /// The handler of this child, if the parent has last heard that its undoing is due.
+    #[doc(hidden)]
+    #[prost(string, optional, tag = "12")]
+    pub due_handler: Option<String>,
 }
 
 /// Response to [`GetRepair`].
@@ -105,6 +121,10 @@ pub struct RepairAnswer {
     #[doc(hidden)]
     #[prost(message, optional, tag = "14")]
     pub undone: Option<UndoneBy>,
+    /// If this child no longer exists: [`GetRepair::due_handler`]. Only that handler knows whether it is still due.
+    #[doc(hidden)]
+    #[prost(string, optional, tag = "15")]
+    pub lost_handler: Option<String>,
 }
 
 /// The handler or the ancestor that has undone an orchestration. The error of a refused repair names it.
@@ -114,7 +134,7 @@ pub struct UndoneBy {
     /// Id of the ancestor whose undoing includes the orchestration, or else of its own handler.
     #[prost(string, tag = "1")]
     pub instance: String,
-    /// Whether the own handler has completed.
+    /// Whether the own handler has completed, or is waived.
     #[prost(bool, tag = "2")]
     pub is_complete: bool,
     /// The parent of the orchestration. Empty if it has none.
@@ -128,7 +148,7 @@ impl UndoneBy {
         let ancestor = Some(&record.undone_with).filter(|it| !it.is_empty());
         Some(UndoneBy {
             instance: ancestor.or_else(|| handler.map(|it| &it.instance))?.clone(),
-            is_complete: handler.is_some_and(|it| it.status() == OrchestrationStatus::Completed),
+            is_complete: handler.is_some_and(|it| !it.is_due()),
             parent: record.parent_instance().unwrap_or_default().to_owned(),
         })
     }
@@ -190,7 +210,7 @@ impl GetRepair {
         };
         let mut record = match read::head(view, &self.at) {
             Some(record) if is_meant(&record) => record,
-            other => return self.answer_without_child(other.as_ref()),
+            other => return self.answer_without_child(view, other.as_ref()),
         };
         if self.parent.is_some() {
             // The ancestors have answered for themselves.
@@ -199,6 +219,15 @@ impl GetRepair {
         let mut answer =
             RepairAnswer { revision: Some(Revision::of(&record)), ..Default::default() };
         let is_forgotten = match (self.need(), record.status()) {
+            // The command itself refuses an orchestration that has not ended.
+            _ if self.is_restart
+                && !self.is_copy
+                && self.parent.is_none()
+                && !record.is_terminal() =>
+            {
+                return answer;
+            }
+            _ if self.is_restart => true,
             _ if self.parent.is_none() => false,
             (ChildNeed::NewResult, Failed) => false,
             (ChildNeed::NewResult, Terminated | Canceled) => true,
@@ -209,7 +238,7 @@ impl GetRepair {
             }
             _ => return answer,
         };
-        if is_forgotten && record.has_running_handler() {
+        if is_forgotten && record.has_running_handler() && !self.is_restart {
             return RepairAnswer { refusal: Some(SkipReason::RunningHandler.into()), ..answer };
         }
         answer.execution_id.clone_from(&record.execution_id);
@@ -217,11 +246,18 @@ impl GetRepair {
         let history = History::read(view, &self.at, &record);
         let rewrite = if is_forgotten {
             answer.starts_again = self.need() == ChildNeed::NewResult;
-            answer.further_children = read::earlier_generations(view, &self.at, &record);
+            // A restart repeats only the last generation of its root.
+            answer.further_children = read::earlier_generations(view, &self.at, &record)
+                .filter(|_| self.parent.is_some());
             Ok(Rewrite::of_forgotten(&history))
         } else {
             Rewrite::of(&history, &record, self.step.as_ref(), self.options.as_ref())
         };
+        if rewrite.is_ok()
+            && let Some(refused) = self.answer_with_obstacle(view, &record, is_forgotten)
+        {
+            return RepairAnswer { refusal: refused.refusal, undone: refused.undone, ..answer };
+        }
         let groups =
             |steps: &[(usize, StepEffect)]| merge(steps.iter().map(|it| group(&history, *it)));
         match rewrite {
@@ -272,12 +308,36 @@ impl GetRepair {
         answer
     }
 
+    /// Returns the refusal, if the repair would run the steps of `record` again and must not.
+    fn answer_with_obstacle(
+        &self,
+        view: &dyn View,
+        record: &InstanceRecord,
+        starts_over: bool,
+    ) -> Option<RepairAnswer> {
+        let rerun = match &self.step {
+            _ if self.is_copy => Rerun::Copy,
+            _ if starts_over => Rerun::Restart,
+            Some(_) => Rerun::Reset,
+            None => Rerun::Rewind,
+        };
+        let rules = read::end_rules_of(view, self.at.hub).filter(|_| self.has_obstacles)?;
+        let reason = record.obstacle(rerun, &rules)?;
+        let handler = record.due_handler().cloned();
+        let undone = handler.map(|instance| UndoneBy { instance, ..Default::default() });
+        Some(RepairAnswer { undone, ..refusal(reason) })
+    }
+
     /// Answers for a child that was purged or replaced, or that has not started yet. `other` has its id now.
-    fn answer_without_child(&self, other: Option<&InstanceRecord>) -> RepairAnswer {
+    fn answer_without_child(
+        &self,
+        view: &dyn View,
+        other: Option<&InstanceRecord>,
+    ) -> RepairAnswer {
         let starts_again = self.need() != ChildNeed::Ended;
         let is_replaced = other.is_some_and(|it| it.parent.is_none() && it.created >= self.since);
         if self.has_message {
-            return if starts_again {
+            return if starts_again || self.is_restart {
                 RepairAnswer::default()
             } else {
                 refusal(SkipReason::RunningChild)
@@ -285,6 +345,11 @@ impl GetRepair {
         }
         if starts_again && is_replaced && self.options.is_some() {
             return refusal(SkipReason::ChildReplaced);
+        }
+        if let Some(other) = other.filter(|_| starts_again)
+            && let Some(refused) = self.answer_with_obstacle(view, other, true)
+        {
+            return refused;
         }
         let first_of_other =
             other.map(|it| it.first_generation.filter(|first| *first > 0).unwrap_or(it.generation));
@@ -294,7 +359,8 @@ impl GetRepair {
             current: first_of_other.unwrap_or(u64::MAX),
             created: self.since,
         });
-        RepairAnswer { starts_again, further_children, ..Default::default() }
+        let lost_handler = self.due_handler.clone().filter(|_| self.has_obstacles);
+        RepairAnswer { starts_again, further_children, lost_handler, ..Default::default() }
     }
 
     /// Returns the timers that fire at once after the repair.
@@ -340,6 +406,7 @@ impl GetRepair {
             let step = &history.steps[*number];
             let (item, child) = step.child.as_ref()?;
             let at = InstanceKey::new(self.at.hub, child.instance.clone());
+            let handler = child.report.as_ref().and_then(|it| it.handler.as_ref());
             let query = GetRepair {
                 has_message: step.last.is_none() && receivers.contains(&at),
                 at,
@@ -352,6 +419,8 @@ impl GetRepair {
                 options: self.options.as_ref().map(RepairOptions::of_child),
                 now: self.now,
                 since: time_of(&history.encoded[step.first]),
+                due_handler: handler.filter(|it| it.is_due()).map(|it| it.instance.clone()),
+                ..Default::default()
             };
             Some(ChildCheck { query, step: group(history, (*number, StepEffect::StartsAgain)) })
         };

@@ -118,11 +118,19 @@ pub struct HandlerRef {
     /// Whether a run of the handler that has ended has begun a step with a side effect.
     #[prost(bool, tag = "4")]
     pub has_begun_step: bool,
+    /// See [`InstanceRecord::is_waived`].
+    #[prost(bool, tag = "5")]
+    pub is_waived: bool,
 }
 
 impl HandlerRef {
     pub(crate) fn is_running(&self) -> bool {
         !is_terminal(self.status())
+    }
+
+    /// An undoing is due until it has completed, or is waived.
+    pub fn is_due(&self) -> bool {
+        self.undoes && self.status() != OrchestrationStatus::Completed && !self.is_waived
     }
 }
 

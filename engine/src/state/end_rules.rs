@@ -1,4 +1,4 @@
-//! The handlers and deadlines of a task hub.
+//! The handlers, the deadlines and the rules `once` of a task hub.
 //!
 //! The command that ends an orchestration also starts its handler, and it cannot read the metadata group. So this group
 //! derives one row from the settings and limits of the task hub, and each partition stores a copy.
@@ -30,6 +30,9 @@ pub struct EndRules {
     /// Names of the last handlers that the rules have lost, the newest first. A search for failed handlers needs them.
     #[prost(string, repeated, tag = "6")]
     pub former_handlers: Vec<String>,
+    /// Whether an id runs only once. False exempts a name.
+    #[prost(btree_map = "string, bool", tag = "7")]
+    pub once: BTreeMap<String, bool>,
 }
 
 /// What the rules say about one end.
@@ -78,6 +81,34 @@ impl EndRules {
     /// Returns the names of the current handlers, some of them repeatedly.
     pub fn handlers(&self) -> impl Iterator<Item = &String> {
         self.on_cancel.values().chain(self.on_failure.values()).filter(|it| *it != Self::OFF)
+    }
+
+    /// Whether an orchestration is a handler that undoes, or a descendant of one.
+    pub fn is_undoing(&self, record: &InstanceRecord) -> bool {
+        match (&record.handler_of, &record.ancestors) {
+            (None, _) => false,
+            (_, Some(ancestors)) => ancestors.await_undoing,
+            // Before `Feature::Waivers`, a restart has removed the ancestors of a handler.
+            (_, None) => self.only_undoes(&record.name),
+        }
+    }
+
+    /// Whether a handler has rules, and all of them say that it undoes.
+    fn only_undoes(&self, handler: &str) -> bool {
+        let tables = [(Self::ON_CANCEL, &self.on_cancel), (Self::ON_FAILURE, &self.on_failure)];
+        let mut marks = Vec::new();
+        for (prefix, rules) in tables {
+            let patterns = rules.iter().filter(|(_, name)| *name == handler);
+            marks.extend(patterns.map(|(it, _)| self.undoing.contains(&format!("{prefix}{it}"))));
+        }
+        !marks.is_empty() && !marks.contains(&false)
+    }
+
+    /// Whether an orchestration has the rule `once`. Handlers never have it, so that `*` does not prevent their repair.
+    pub(crate) fn runs_once(&self, record: &InstanceRecord) -> bool {
+        record.handler_of.is_none()
+            && NamePattern::choose(&self.once, &record.name.to_lowercase())
+                .is_some_and(|(_, is_once)| *is_once)
     }
 
     /// Returns the deadline of an orchestration whose time begins at `since`.

@@ -259,6 +259,14 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(uint64, tag = "117")]
     pub retries_from: u64,
+    /// Only for a handler: whether its work is settled in another way. No repair runs it again.
+    #[doc(hidden)]
+    #[prost(bool, tag = "118")]
+    pub is_waived: bool,
+    /// Whether this handler has ended when all nodes knew waivers. Otherwise only its instance may know that it has continued.
+    #[doc(hidden)]
+    #[prost(bool, tag = "119")]
+    pub hears_of_waiver: bool,
     /// Task ids of the activities that a repair has sent again, although a timer may have won a race against them.
     #[doc(hidden)]
     #[prost(int32, repeated, tag = "120")]

@@ -6,9 +6,9 @@
 use durahub_proto::Text;
 use durahub_proto::wire::OrchestrationStatus;
 
-use super::{ListCursor, Phase, Request};
+use super::{HANDLER_TAG, ListCursor, Phase, Request, is_terminal};
 use crate::command::RepairOptions;
-use crate::read::ListFilter;
+use crate::read::{ListFilter, TextField};
 
 /// Number of jobs that a task hub keeps. A new job replaces the oldest one.
 pub const JOBS_KEPT: u32 = 100;
@@ -149,6 +149,34 @@ impl JobAction {
             && filter.parent.is_empty()
     }
 
+    /// Whether a job skips an orchestration with this name that belongs to an undoing.
+    ///
+    /// The id of a handler begins with that of its order. So a second job for `id:order-*` would end the refunds that the first one
+    /// has caused. The exception is a filter that asks for handlers: by their tag, their exact name or their exact ids.
+    #[doc(hidden)]
+    pub fn skips_undoing(self, filter: &ListFilter, name: &str) -> bool {
+        let is_named = filter.texts.iter().any(|text| match text.field() {
+            TextField::Name => {
+                text.patterns.iter().any(|it| it.parts.len() == 1 && it.matches(name))
+            }
+            _ => text.tag == HANDLER_TAG,
+        });
+        let asks = is_named
+            || filter.tags.contains_key(HANDLER_TAG)
+            || !filter.name.is_empty()
+            || !filter.ids.is_empty()
+            || filter.is_due == Some(true);
+        self == JobAction::Terminate && !asks
+    }
+
+    /// Whether a job drops what an orchestration with this status has left running. Its filter must name the status.
+    #[doc(hidden)]
+    pub fn drops_unawaited(self, filter: &ListFilter, status: OrchestrationStatus) -> bool {
+        matches!(self, JobAction::Terminate | JobAction::Cancel)
+            && is_terminal(status)
+            && filter.statuses.contains(&status.into())
+    }
+
     /// Whether the action changes an orchestration with this status.
     pub fn applies_to(self, status: OrchestrationStatus) -> bool {
         use OrchestrationStatus::{Pending, Running, Suspended};
@@ -280,4 +308,19 @@ pub enum SkipReason {
     /// The undoing of an ancestor includes the steps of the orchestration.
     #[doc(hidden)]
     UndoneAncestor = 19,
+    /// The undoing of the orchestration has not completed, and nobody has waived it.
+    #[doc(hidden)]
+    DueUndoing = 20,
+    /// The orchestration is a waived handler, or a descendant of one.
+    #[doc(hidden)]
+    Waived = 21,
+    /// The orchestration belongs to an undoing, and the restart would give it a new id.
+    #[doc(hidden)]
+    CopyOfHandler = 22,
+    /// The orchestration belongs to an undoing whose instance may have run again.
+    #[doc(hidden)]
+    OutdatedHandler = 23,
+    /// The name of the orchestration has the rule `once`.
+    #[doc(hidden)]
+    RunsOnce = 24,
 }

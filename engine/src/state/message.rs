@@ -32,7 +32,7 @@ pub struct MessageRecord {
     /// dropped.
     #[prost(
         oneof = "MessageBody",
-        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36"
+        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
@@ -108,6 +108,10 @@ pub enum MessageBody {
     #[doc(hidden)]
     #[prost(message, tag = "36")]
     HandlerMayRun(()),
+    /// The instance with this id has continued, which waives its handler.
+    #[doc(hidden)]
+    #[prost(string, tag = "37")]
+    HandlerWaived(String),
 }
 
 /// Starts an orchestration.

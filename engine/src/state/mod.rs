@@ -72,6 +72,7 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
     WorkLimit, WorkLimits,
 };
+pub(crate) use phase::Rerun;
 pub use phase::is_terminal;
 #[doc(hidden)]
 pub use phase::{Phase, Request, Verdict};

@@ -15,11 +15,13 @@
 //! The record does not store the phase. [`InstanceRecord::phase`] derives it from the fields that several releases have added, and
 //! [`Phase::verdict`] has the one table of requests. A suspension, a hold and a rewind are flags beside the phase.
 //!
-//! The log contains commands whose results depend on this table. So a changed entry needs a new `Feature`.
+//! A request that runs the steps a second time must also pass the table of [`InstanceRecord::obstacle`].
+//!
+//! The log contains commands whose results depend on these tables. So a changed entry needs a new `Feature`.
 
 use durahub_proto::wire::OrchestrationStatus;
 
-use super::{CancelRecord, InstanceRecord};
+use super::{CancelRecord, EndRules, InstanceRecord, SkipReason};
 
 /// How far an orchestration is from its end. Within one generation, the phase never goes back to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +84,24 @@ pub enum Request {
     AnswerStep,
     /// A purge.
     Purge,
+}
+
+/// A way in which the steps of an orchestration run a second time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rerun {
+    /// A client, an entity or a starting event uses the id again.
+    NewStart,
+    /// The parent starts this child again, as its retry policy does.
+    OwnParent,
+    /// Another parent uses the id for a child, or the own parent does after continue-as-new.
+    OtherParent,
+    /// A restart. Also a repair of an ancestor that starts the orchestration from its beginning.
+    Restart,
+    /// A restart with a new id, also that of an ancestor.
+    Copy,
+    Reset,
+    /// A rewind waives a handler that has begun no step. After such a step, the history refuses the rewind.
+    Rewind,
 }
 
 /// What becomes of a request.
@@ -177,6 +197,44 @@ impl InstanceRecord {
     #[doc(hidden)]
     pub fn accepts(&self, request: Request) -> bool {
         self.phase().accepts(request)
+    }
+
+    /// Says why the steps must not run a second time in this way, whatever the phase allows.
+    ///
+    /// For example, a payout has failed, and so has the handler that should reverse its payment. A restart would pay twice.
+    pub(crate) fn obstacle(&self, rerun: Rerun, rules: &EndRules) -> Option<SkipReason> {
+        const OK: bool = false;
+        const NO: bool = true;
+        let has_stopped = self.phase() > Phase::Completed;
+        let was_undone = (self.handler.as_ref())
+            .is_some_and(|it| it.undoes && it.status() == OrchestrationStatus::Completed);
+        let runs_once = rules.runs_once(self);
+        let columns = [
+            (self.due_handler().is_some(), SkipReason::DueUndoing),
+            (self.is_waived, SkipReason::Waived),
+            // The instance would not hear of the copy, and could continue beside it.
+            (rules.is_undoing(self), SkipReason::CopyOfHandler),
+            (runs_once && !has_stopped, SkipReason::RunsOnce),
+            // It may have paid before its failure.
+            (runs_once && has_stopped && !was_undone, SkipReason::RunsOnce),
+        ];
+        #[rustfmt::skip]
+        let row = match rerun {
+            //                     undoing is due
+            //                     |   handler is waived
+            //                     |   |   belongs to an undoing
+            //                     |   |   |   once, and runs or has completed
+            //                     |   |   |   |   once, and has stopped without an undoing
+            Rerun::NewStart =>    [OK, OK, OK, NO, NO],
+            Rerun::OwnParent =>   [NO, OK, OK, NO, OK],
+            Rerun::OtherParent => [NO, OK, OK, NO, NO],
+            Rerun::Restart =>     [NO, NO, OK, NO, NO],
+            Rerun::Copy =>        [NO, NO, NO, OK, OK],
+            Rerun::Reset =>       [NO, NO, OK, OK, OK],
+            Rerun::Rewind =>      [OK, NO, OK, OK, OK],
+        };
+        let mut cells = columns.into_iter().zip(row);
+        cells.find_map(|((holds, reason), refuses)| (holds && refuses).then_some(reason))
     }
 
     /// Whether the orchestration has ended.

@@ -1,8 +1,8 @@
 //! The parts of an instance record for a handler that undoes. `decide/endings/undoing.rs` explains its steps.
 
-use durahub_proto::wire;
+use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::{InstanceRecord, NamePattern};
+use super::{EndRules, InstanceRecord, NamePattern};
 
 /// Each descendant stores the names of its ancestors. Above this number, they count as unknown.
 const NAMES_MAX: usize = 32;
@@ -62,5 +62,32 @@ impl InstanceRecord {
     /// Whether the own handler may have undone a step of this generation.
     pub(crate) fn is_undone(&self) -> bool {
         self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)
+    }
+
+    /// Returns the id of the own handler, while its undoing is due.
+    pub(crate) fn due_handler(&self) -> Option<&String> {
+        self.handler.as_ref().filter(|it| it.is_due()).map(|it| &it.instance)
+    }
+
+    /// Whether the orchestration is a handler, and not only a descendant of one.
+    #[doc(hidden)]
+    pub fn is_handler(&self) -> bool {
+        self.handler_of.is_some() && self.parent.is_none()
+    }
+
+    /// Whether this is a handler whose undoing is due.
+    #[doc(hidden)]
+    pub fn is_due(&self, rules: &EndRules) -> bool {
+        self.is_handler()
+            && rules.is_undoing(self)
+            && self.status() != OrchestrationStatus::Completed
+            && !self.is_waived
+    }
+
+    /// Whether this is a handler that a person must look at: it has failed, or has ended while its undoing is due.
+    pub(crate) fn needs_person(&self, rules: &EndRules) -> bool {
+        let has_failed = self.status() == OrchestrationStatus::Failed;
+        (has_failed && self.is_handler() && !self.is_waived)
+            || (self.is_terminal() && self.is_due(rules))
     }
 }

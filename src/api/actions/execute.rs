@@ -100,10 +100,10 @@ impl InstanceAction {
         else {
             return Ok(None);
         };
-        // An instance that has ended can still have running children.
+        // An instance that has ended can still have running children, or their unawaited activities.
         if let ActionRequest::Terminate(TerminateOptions { recursive: true, .. }) = self.request
             && status.has_ended()
-            && hub.api.terminates_descendants(hub.id, &self.id).await?
+            && hub.api.terminates_descendants(hub.id, &self.id).boxed().await?
         {
             return Ok(None);
         }

@@ -103,21 +103,26 @@ pub(crate) struct RewindOptions {
     /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
     #[arg(long)]
     pub(crate) shift_timers: bool,
+    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) undo_anyway: bool,
 }
 
 impl RewindOptions {
     pub(crate) fn repair_options(&self) -> RepairOptions {
-        let RewindOptions { repeat_failed, shift_timers, .. } = *self;
-        RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new() }
+        let RewindOptions { repeat_failed, shift_timers, undo_anyway, .. } = *self;
+        RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new(), undo_anyway }
     }
 
     pub(crate) fn into_wire(self, instance_id: String) -> wire::RewindInstanceRequest {
-        let RewindOptions { reason, repeat_failed, shift_timers } = self;
+        let RewindOptions { reason, repeat_failed, shift_timers, undo_anyway } = self;
         wire::RewindInstanceRequest {
             instance_id,
             reason: reason.map(Text::from),
             repeat_failed,
             shift_timers,
+            undo_anyway,
         }
     }
 }
@@ -135,21 +140,28 @@ pub(crate) struct ReasonRequest {
     /// For a rewind: moves the open timers by the time since the failure.
     #[serde(default)]
     shift_timers: bool,
+    /// For a rewind: repairs a handler that undoes, although its instance was started again.
+    #[serde(default)]
+    undo_anyway: bool,
 }
 
 impl ReasonRequest {
     /// `action` is a suspension, a resumption or a rewind.
     pub(crate) fn for_action(self, action: Action) -> Result<ActionRequest, Status> {
-        let ReasonRequest { reason, repeat_failed, shift_timers } = self;
+        let ReasonRequest { reason, repeat_failed, shift_timers, undo_anyway } = self;
         let refusal = |field| {
             Status::invalid_argument(format!("{field}: only a rewind has this option; omit it"))
         };
         match action {
-            Action::Rewind => {
-                Ok(ActionRequest::Rewind(RewindOptions { reason, repeat_failed, shift_timers }))
-            }
+            Action::Rewind => Ok(ActionRequest::Rewind(RewindOptions {
+                reason,
+                repeat_failed,
+                shift_timers,
+                undo_anyway,
+            })),
             _ if repeat_failed => Err(refusal("repeatFailed")),
             _ if shift_timers => Err(refusal("shiftTimers")),
+            _ if undo_anyway => Err(refusal("undoAnyway")),
             Action::Suspend => Ok(ActionRequest::Suspend(SuspendOptions { reason })),
             _ => Ok(ActionRequest::Resume(ResumeOptions { reason })),
         }
@@ -222,11 +234,19 @@ pub(crate) struct RestartOptions {
     #[arg(long)]
     #[serde(default)]
     pub(crate) new_id: bool,
+    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) undo_anyway: bool,
 }
 
 impl RestartOptions {
     pub(crate) fn into_wire(self, instance_id: String) -> wire::RestartInstanceRequest {
-        wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id: self.new_id }
+        wire::RestartInstanceRequest {
+            instance_id,
+            restart_with_new_instance_id: self.new_id,
+            undo_anyway: self.undo_anyway,
+        }
     }
 }
 
@@ -269,12 +289,21 @@ pub(crate) struct ResetOptions {
     #[arg(long = "drop-event", value_name = "EVENT")]
     #[serde(default)]
     pub(crate) drop_events: Vec<String>,
+    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) undo_anyway: bool,
 }
 
 impl ResetOptions {
     pub(crate) fn repair_options(&self) -> RepairOptions {
-        let drop_events = self.drop_events.clone();
-        RepairOptions { repeat_failed: false, shift_timers: self.shift_timers, drop_events }
+        let ResetOptions { shift_timers, ref drop_events, undo_anyway, .. } = *self;
+        RepairOptions {
+            repeat_failed: false,
+            shift_timers,
+            drop_events: drop_events.clone(),
+            undo_anyway,
+        }
     }
 
     pub(crate) fn into_wire(self, instance_id: String) -> own::ResetInstanceRequest {
@@ -285,7 +314,8 @@ impl ResetOptions {
 
     pub(crate) fn from_wire(request: own::ResetInstanceRequest) -> ResetOptions {
         let own::ResetInstanceRequest { to, reason, revision, options, .. } = request;
-        let RepairOptions { shift_timers, drop_events, .. } = options.unwrap_or_default();
-        ResetOptions { to, reason, revision, shift_timers, drop_events }
+        let RepairOptions { shift_timers, drop_events, undo_anyway, .. } =
+            options.unwrap_or_default();
+        ResetOptions { to, reason, revision, shift_timers, drop_events, undo_anyway }
     }
 }

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
+use crate::api::endings::waivers::Waiver;
 use crate::api::instances::filter;
 use crate::api::instances::keyed_requests::IdempotencyKey;
 use crate::api::instances::starts::{
@@ -130,6 +131,29 @@ impl Operation for ResendActivities {
         let no_effect = (count == 0)
             .then(|| format!("no activity with the name {} waits for its next attempt", self.name));
         Ok(Done { no_effect, ..Done::new(ResentActivities { count }) })
+    }
+}
+
+/// Waives a handler. `id` is that of the handler, or of its instance.
+#[derive(Clone, Debug)]
+pub(crate) struct WaiveHandler {
+    pub(crate) id: String,
+}
+
+impl Operation for WaiveHandler {
+    /// Instance id of the handler.
+    type Output = String;
+
+    fn call(&self) -> (Call, String) {
+        (Call::WaiveHandler, self.id.clone())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<String>, Status> {
+        let Waiver { handler, was_waived } =
+            actor.api.waive(&actor.view().await?, &self.id).await?;
+        let no_effect = was_waived
+            .then(|| format!("nothing has changed: the handler {handler} is already waived"));
+        Ok(Done { no_effect, ..Done::new(handler) })
     }
 }
 

@@ -8,12 +8,12 @@ use tonic::Status;
 
 use crate::api::actions::CancelOptions;
 use crate::api::model::{HubView, excerpt};
-use crate::api::{Api, propose, read_partition, status};
+use crate::api::{Api, propose, status};
 use crate::engine::command::{Cancel, CopyEndRules};
-use crate::engine::read::{self, GetHead};
+use crate::engine::read;
 use crate::engine::state::{DEFAULT_GRACE, EndRules};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
-use crate::partition::state_machine::{EngineView, LocalRows};
+use crate::partition::state_machine::EngineView;
 use crate::policy::handlers::{self, HANDLERS_MAX};
 
 /// Seven days, in milliseconds.
@@ -80,15 +80,15 @@ impl Api {
 impl HubView {
     /// Returns what a user should know before the cancel of an instance.
     pub(crate) async fn cancel_warnings(&self, id: &str) -> Result<Vec<String>, Status> {
-        let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
-        let record = read_partition(self.api.0.partitions.of(self.id, id), query).await?.record;
-        Ok(record
-            .filter(|it| !it.is_terminal())
-            .map(|it| self.warnings_for(&it))
-            .unwrap_or_default())
+        let Some(record) = self.api.record(self.id, id).await?.filter(|it| !it.is_terminal())
+        else {
+            return Ok(Vec::new());
+        };
+        let has_descendants = self.api.may_have_children(self.id, id).await?;
+        Ok(self.warnings_for(&record, has_descendants))
     }
 
-    fn warnings_for(&self, record: &InstanceRecord) -> Vec<String> {
+    fn warnings_for(&self, record: &InstanceRecord, has_descendants: bool) -> Vec<String> {
         if record.phase().is_being_undone() {
             return vec![
                 "the instance is already being undone, so no further handler starts".to_owned(),
@@ -104,7 +104,7 @@ impl HubView {
             Some(handled) => Some(format!(
                 "the instance handles the end of {handled}, and starts no handler itself"
             )),
-            None => self.missing_handler(&record.name),
+            None => self.missing_handler(&record.name, has_descendants),
         });
         if let Some(section) = record.critical_section.as_ref().filter(|it| it.granted) {
             warnings.push(format!(
@@ -119,10 +119,16 @@ impl HubView {
     }
 
     /// Returns a warning if a cancel of orchestrations with this name starts no handler.
-    pub(crate) fn missing_handler(&self, name: &str) -> Option<String> {
-        self.end_rules().handler_for(name, true).is_none().then(|| {
+    pub(crate) fn missing_handler(&self, name: &str, may_have_children: bool) -> Option<String> {
+        let rules = self.end_rules();
+        let others_have_one = rules.on_cancel.values().any(|it| it != EndRules::OFF);
+        let result = match may_have_children && others_have_one {
+            true => "only the handlers of its descendants can undo steps",
+            false => "nothing is undone",
+        };
+        rules.handler_for(name, true).is_none().then(|| {
             format!(
-                "the name {} has no handler for a cancel, so nothing is undone; `durahub hub handler {}` shows and sets handlers",
+                "the name {} has no handler for a cancel, so {result}; `durahub hub handler {}` shows and sets handlers",
                 excerpt(name),
                 self.name
             )
@@ -131,7 +137,7 @@ impl HubView {
 
     /// The rules in this node's copy of the metadata.
     pub(crate) fn end_rules(&self) -> EndRules {
-        read::end_rules_of(&LocalRows(&self.api.0.metadata), self.id).unwrap_or_default()
+        self.api.end_rules(self.id)
     }
 }
 

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
 use crate::api::model::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
+use crate::engine::command::Feature;
 use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule, Request};
 use crate::input::choice::most_similar;
 use crate::input::words::exactly;
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::handlers;
 
 /// The warnings of a repair name this many handlers.
 const NAMED_HANDLERS: usize = 3;
 
-/// Up to this number of failed instances, the search for failed handlers reads all of them.
+/// Up to this number of failed and terminated instances, the search for failed handlers reads all of them.
 const FAILED_READ_MAX: u64 = 500;
 
 /// Values that sound like `off`.
@@ -57,7 +59,7 @@ impl HubView {
     pub(crate) fn coming_handler_of_name(&self, name: &str, action: Action) -> Option<String> {
         match self.end_rules().handler_for(name, action == Action::Cancel) {
             Some(rule) => Some(announce(rule, &format!("each {name}"))),
-            None if action == Action::Cancel => self.missing_handler(name),
+            None if action == Action::Cancel => self.missing_handler(name, true),
             None => None,
         }
     }
@@ -111,11 +113,14 @@ impl HubView {
         Vec::from_iter(warnings)
     }
 
-    /// Returns the filter for the failed handlers. `None` if the task hub has never had a rule.
+    /// Returns the filter for the handlers that need a person. `None` if the task hub has never had a rule.
     pub(crate) async fn failed_handlers_filter(&self) -> Option<String> {
         let rules = Some(self.end_rules()).filter(|it| it.revision > 0)?;
-        let filter = format!("status:failed root:yes tag:{HANDLER_TAG}=*");
-        if self.recent_count("status:failed").await.ok()?.count <= FAILED_READ_MAX {
+        let (statuses, filter) = match self.api.0.metadata.supports(Feature::Waivers) {
+            true => ("status:failed,terminated", "due:yes".to_owned()),
+            false => ("status:failed", format!("status:failed root:yes tag:{HANDLER_TAG}=*")),
+        };
+        if self.recent_count(statuses).await.ok()?.count <= FAILED_READ_MAX {
             return Some(filter);
         }
         // With the names, the search uses an index.

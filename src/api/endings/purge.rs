@@ -25,7 +25,9 @@ use crate::api::instances::list::{exclusive_end, statuses};
 use crate::api::{Api, propose, read_partition, status, stopping_status};
 use crate::clock;
 use crate::engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
-use crate::engine::read::{GetHead, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef};
+use crate::engine::read::{
+    GetHead, GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
+};
 use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
@@ -330,6 +332,36 @@ impl Api {
             ended += level.iter().filter(|node| node.ended).count();
         }
         Ok((all - ended, ended))
+    }
+
+    /// Whether a recursive termination of an ended orchestration would end a descendant, or drop an activity of one.
+    pub(crate) async fn terminates_descendants(
+        &self,
+        hub: HubId,
+        root: &str,
+    ) -> Result<bool, Status> {
+        let mut level = self.read_tree_nodes(hub, vec![TreeNodeRef::root(root.to_owned())]).await?;
+        while !level.is_empty() {
+            let children = level.into_iter().flat_map(|node| node.children).collect();
+            level = self.read_tree_nodes(hub, children).await?;
+            if level.iter().any(|node| !node.ended || node.has_work_to_drop) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads only the partition of the orchestration, so a child without a leader does not matter.
+    pub(crate) async fn may_have_children(&self, hub: HubId, id: &str) -> Result<bool, Status> {
+        let partition = self.0.partitions.of(hub, id);
+        let query = GetTreeNodes {
+            hub,
+            known: vec![TreeNodeRef::root(id.to_owned())],
+            from: 0,
+            in_parts: true,
+        };
+        let nodes = read_partition(partition, query).await?.seen;
+        Ok(nodes.iter().any(|it| !it.children.is_empty() || it.earlier.is_some()))
     }
 
     /// Returns the levels of a tree, the root first. Returns no levels if the root has not ended, and the id of a

@@ -46,6 +46,12 @@ pub(crate) struct Ending {
     /// Number of such activities that were dropped.
     #[serde(default)]
     pub(crate) dropped_activities: u64,
+    /// For a handler: whether it is waived. For an instance: whether its handler is.
+    #[serde(default)]
+    pub(crate) is_waived: bool,
+    /// Whether this is a handler that has failed, or whose undoing was terminated, and that nobody has waived.
+    #[serde(default)]
+    pub(crate) is_due: bool,
 }
 
 impl Ending {
@@ -61,6 +67,8 @@ impl Ending {
             earlier_handler_instance_ids: state.earlier_handlers,
             has_unawaited_activities: state.has_unawaited_activities,
             dropped_activities: state.dropped_activities,
+            is_waived: state.is_waived || handler.as_ref().is_some_and(|it| it.is_waived),
+            is_due: state.needs_person,
             cause: cancel.as_ref().map(|it| it.request.cause().to_owned()),
             cancelled_at: cancel.as_ref().map(|it| Time(it.since)),
             grace_ends_at: cancel.as_ref().map(|it| Time(it.request.until)),

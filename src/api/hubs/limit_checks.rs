@@ -22,7 +22,7 @@ const DEADLINES: RangeInclusive<u64> = 1000..=3653 * DAY;
 type Problem = &'static str;
 
 pub(crate) fn first_problem(limit: &Limit) -> Option<Problem> {
-    let checks = [target, pace, lease, timeout, retry_for, retry_except, batch, deadline];
+    let checks = [target, pace, lease, timeout, retry_for, retry_except, batch, deadline, once];
     checks.iter().find_map(|check| check(limit))
 }
 
@@ -117,6 +117,17 @@ fn batch(limit: &Limit) -> Option<Problem> {
         Some("batch: only entities have batches; remove this setting")
     } else if !(1..=BATCH_OPERATIONS).contains(&size) {
         Some("batch: is out of range; use 1 to 100")
+    } else {
+        None
+    }
+}
+
+fn once(limit: &Limit) -> Option<Problem> {
+    limit.once?;
+    if limit.kind() != WorkKind::Orchestrator {
+        Some("once: only orchestrations have this rule; remove this setting")
+    } else if !limit.per_tag.is_empty() {
+        Some("once: is the same for all values of a tag; set it without perTag")
     } else {
         None
     }

@@ -59,10 +59,11 @@ impl Api {
         self.check_support([&command.limit].into_iter().chain(&command.further_limits))?;
         let (hub_name, old) = (&command.hub_name, self.stored_limits(hub).await?);
         propose(&self.0.metadata, Command::SetLimit(command.clone())).await?;
-        let mut changes_deadline = false;
+        let mut changes_end_rules = false;
         for limit in [&command.limit].into_iter().chain(&command.further_limits) {
             let old = old.iter().find(|it| it.settings.has_same_target(limit));
-            changes_deadline |= limit.deadline() != old.and_then(|it| it.settings.deadline());
+            changes_end_rules |= limit.deadline() != old.and_then(|it| it.settings.deadline())
+                || limit.once != old.and_then(|it| it.settings.once);
             tracing::info!(
                 target: LOG_TARGET,
                 hub = hub_name,
@@ -73,6 +74,7 @@ impl Api {
                 retry_for_ms = limit.retry_for_milliseconds,
                 batch = limit.batch,
                 deadline_ms = limit.deadline_milliseconds,
+                once = limit.once,
                 "a limit of the task hub changed"
             );
         }
@@ -80,7 +82,7 @@ impl Api {
         // This node obeys the limit before it answers. The other nodes follow when they apply the command.
         self.0.dispatch.read_limits(&self.0.metadata);
         // Other changes, such as a pause, must also work while a partition has no leader.
-        if changes_deadline {
+        if changes_end_rules {
             self.copy_end_rules(hub).await?;
         }
         Ok(())
@@ -89,12 +91,17 @@ impl Api {
     /// Refuses an option that an older node would drop.
     pub(crate) fn check_support<'a>(
         &self,
-        mut limits: impl Iterator<Item = &'a own::Limit>,
+        limits: impl Iterator<Item = &'a own::Limit>,
     ) -> Result<(), Status> {
-        match limits.any(own::Limit::has_retry_option) {
-            true => self.check_upgraded(Feature::ServerRetries, "retry_for and retry_except"),
-            false => Ok(()),
+        for limit in limits {
+            if limit.has_retry_option() {
+                self.check_upgraded(Feature::ServerRetries, "retry_for and retry_except")?;
+            }
+            if limit.once.is_some() {
+                self.check_upgraded(Feature::Once, "rules with once")?;
+            }
         }
+        Ok(())
     }
 
     pub(crate) async fn stored_limits(&self, hub: HubId) -> Result<Vec<WorkLimit>, Status> {
@@ -179,7 +186,7 @@ impl Api {
             // Without a handler, a deadline ends an order and undoes nothing.
             let deadline = limit.settings.deadline_milliseconds;
             if is_changed && deadline.is_some_and(|time| time != own::Limit::NEVER) {
-                warnings.extend(view.missing_handler(&limit.settings.name));
+                warnings.extend(view.missing_handler(&limit.settings.name, true));
             }
             warnings.extend(unused_exceptions(&limit.settings, &rules));
             let warning = warnings.join("; also, ");

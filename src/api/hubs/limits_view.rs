@@ -43,7 +43,7 @@ impl LimitTarget {
     }
 }
 
-/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout, a deadline or an option for retries.
+/// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout, a deadline, `once` or an option for retries.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct LimitSettings {
@@ -70,6 +70,9 @@ pub(crate) struct LimitSettings {
     /// The server does not retry an error whose type or message contains one of these texts. Those of a pattern apply too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) retry_except: Vec<String>,
+    /// No start replaces an orchestration with this name that runs or has completed. False exempts it from the rule of a pattern.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) once: Option<bool>,
 }
 
 impl LimitSettings {
@@ -90,6 +93,7 @@ impl LimitSettings {
             deadline_milliseconds: self.deadline_milliseconds,
             retry_for_milliseconds: self.retry_for_milliseconds,
             retry_except: self.retry_except.clone(),
+            once: self.once,
             ..target
         }
     }
@@ -107,6 +111,7 @@ impl From<&own::Limit> for LimitSettings {
             deadline_milliseconds: limit.deadline_milliseconds,
             retry_for_milliseconds: limit.retry_for_milliseconds,
             retry_except: limit.retry_except.clone(),
+            once: limit.once,
         }
     }
 }
@@ -184,7 +189,7 @@ impl HubView {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
-                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, retryFor, a deadline or batch; to remove a limit, lift it";
+                let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, retryFor, once, a deadline or batch; to remove a limit, lift it";
                 Some(limit)
                     .filter(own::Limit::is_set)
                     .ok_or_else(|| Status::invalid_argument(remedy))?

@@ -119,16 +119,6 @@ impl Api {
         self.change(hub, &instance, command, "instance termination requested").await
     }
 
-    /// Whether a recursive termination of an ended orchestration would reach a descendant that runs.
-    pub(crate) async fn terminates_descendants(
-        &self,
-        hub: HubId,
-        instance: &str,
-    ) -> Result<bool, Status> {
-        let (active, _) = Box::pin(self.count_descendants(hub, instance, usize::MAX)).await?;
-        Ok(active > 0)
-    }
-
     pub(crate) async fn suspend(
         &self,
         hub: HubId,

@@ -65,8 +65,8 @@ impl Api {
         if response.reasons.is_empty() {
             response.retention =
                 self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
-            response.has_running_descendant =
-                request.checks_descendants && self.terminates_descendants(hub, instance).await?;
+            response.has_running_descendant = request.checks_descendants
+                && Box::pin(self.terminates_descendants(hub, instance)).await?;
         } else if request.checks_descendants
             && let Some(view) = self.known_view(&self.0.dispatch.hub_name(hub))
         {

@@ -134,8 +134,12 @@ impl JobRequest {
 
     pub(crate) fn stored_options(&self) -> Result<command::RepairOptions, Status> {
         let JobRequest { repeat_failed, shift_timers, .. } = *self;
-        let options =
-            RepairOptions { repeat_failed, shift_timers, drop_events: self.drop_events.clone() };
+        let options = RepairOptions {
+            repeat_failed,
+            shift_timers,
+            drop_events: self.drop_events.clone(),
+            undo_anyway: false,
+        };
         stored_options(&options, self.action == Action::Reset)
     }
 

@@ -153,11 +153,13 @@ impl Api {
             }
         }
         let repairs = matches!(spec.action(), JobAction::Reset | JobAction::Rewind);
-        let mut refused = Vec::new();
-        if repairs {
-            let targets = slice.cursors.iter().map(|it| it.instance.clone()).collect();
-            refused = self.prepare_repairs(&mut spec, targets).await?;
-        }
+        let targets = slice.cursors.iter().map(|it| it.instance.clone()).collect();
+        let refused = match spec.action() {
+            JobAction::Restart => self.refused_restarts(hub, targets, false).await?,
+            JobAction::RestartWithNewId => self.refused_restarts(hub, targets, true).await?,
+            _ if repairs => self.prepare_repairs(&mut spec, targets).await?,
+            _ => Vec::new(),
+        };
         let visited = slice.cursors.len();
         let policy = self.0.settings.policy.get();
         let command = Command::AdvanceJob(AdvanceJob {

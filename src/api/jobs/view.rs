@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use durahub_proto::ErrorReason;
+use durahub_proto::wire::OrchestrationState;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -12,19 +13,21 @@ use super::runner::UNDO_TIME;
 use crate::api::instances::filter;
 use crate::api::instances::list::StateDetail;
 use crate::api::model::{
-    Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, JobRequest, StatusCounts, Time,
+    Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, InstanceStatus, JobRequest,
+    StatusCounts, Time,
 };
 use crate::api::pages::PAGE_MAX;
 use crate::api::repairs::advice;
 use crate::api::repairs::view::affected_steps;
 use crate::api::{Api, propose, read_partition};
-use crate::engine::command::{CreateJob, SetJobState};
-use crate::engine::read::{GetJobs, ListFilter};
+use crate::engine::command::{CreateJob, Feature, SetJobState};
+use crate::engine::read::{EndState, GetJobs, GetState, ListFilter};
 use crate::engine::repair::Preview;
 use crate::engine::state::{
     HANDLER_TAG, JobAction, JobProgress, JobRecord, SKIPPED_KEPT, SkipReason,
 };
-use crate::engine::{Command, Reply};
+use crate::engine::{Command, InstanceKey, Reply};
+use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use crate::engine::state::JobState;
 
@@ -59,10 +62,10 @@ pub(crate) struct DryRun {
     /// Number of child orchestrations that a restart, a rewind or a cancel leaves to their parents. A filter
     /// with `root:no` or `parent:` skips none.
     pub(crate) skipped_children: u64,
-    /// Number of handlers, and of their descendants, that a cancel skips.
+    /// Number of handlers, and of their descendants, that a cancel or a termination skips.
     #[serde(default)]
     pub(crate) skipped_handlers: u64,
-    /// For `rewind` and `reset`: number of instances for which the dry run has made a preview. At most 2,000.
+    /// For a repair: number of instances for which the dry run has made a preview. At most 2,000.
     pub(crate) checked: u64,
     /// Number of checked instances whose repair is not safe. The job skips them, and `affected` omits them.
     pub(crate) refused: u64,
@@ -75,6 +78,9 @@ pub(crate) struct DryRun {
     /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
     /// harm that a repair can do.
     pub(crate) notes: Vec<String>,
+    /// The statuses of the ended matches whose unawaited activities or descendants the job would stop.
+    #[serde(skip)]
+    pub(crate) with_work_to_drop: Vec<InstanceStatus>,
 }
 
 /// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
@@ -128,32 +134,44 @@ pub(crate) struct Skipped {
     pub(crate) reason: String,
 }
 
+impl DryRun {
+    fn refuse(&mut self, instance_id: String, reason: SkipReason) {
+        self.refused += 1;
+        self.affected -= 1;
+        if self.refused_instances.len() < EXAMPLES {
+            let reason = skip_text(reason).to_owned();
+            self.refused_instances.push(Skipped { instance_id, reason });
+        }
+    }
+}
+
 impl HubView {
     /// Shows what a job would do.
     pub(crate) async fn dry_run(&self, request: &JobRequest) -> Result<DryRun, Status> {
         let (mut found, mut targets) = self.count_matches(request).await?;
         found.notes.splice(..0, self.filter_notes(&request.q, found.matches.total() == 0).await);
         let options = self.api.complete_options(self.id, request.stored_options()?).await?;
+        targets.truncate(CHECKED_MAX);
+        if request.action == Action::Restart && self.api.has_obstacles(self.id) {
+            found.checked = targets.len() as u64;
+            for it in self.api.refused_restarts(self.id, targets, request.new_id).await? {
+                found.refuse(it.instance.clone(), it.reason());
+            }
+            return Ok(found);
+        }
         if !matches!(request.action, Action::Reset | Action::Rewind) {
             return Ok(found);
         }
         // Only its history shows whether an instance can be repaired, and which of its steps would run again.
-        targets.truncate(CHECKED_MAX);
         let checks = self.api.check_repairs(self.id, targets, request.step_of_reset(), &options);
         let mut all = Preview::default();
         for (instance_id, checked) in checks.await? {
             found.checked += 1;
             match checked {
                 Ok(checked) => all.include(&checked.preview),
-                Err(reason) => {
-                    let reason = skip_text(reason).to_owned();
-                    found.refused_instances.push(Skipped { instance_id, reason });
-                    found.refused += 1;
-                    found.affected -= 1;
-                }
+                Err(reason) => found.refuse(instance_id, reason),
             }
         }
-        found.refused_instances.truncate(EXAMPLES);
         found.notes.extend(Box::pin(self.handler_warnings(&all.hazards.handlers)).await);
         found.notes.extend(advice::warnings(&all, request.shift_timers));
         found.steps = affected_steps("", all.steps());
@@ -181,10 +199,13 @@ impl HubView {
                 let status = state.orchestration_status().into();
                 found.matches.add(status, 1);
                 if !action.applies_to(status) {
-                    continue;
+                    if !self.drops_work(request, &list, state).await? {
+                        continue;
+                    }
+                    found.with_work_to_drop.push(status);
                 }
                 let belongs_to_handler = state.tags.contains_key(HANDLER_TAG);
-                if action == Action::Cancel && belongs_to_handler {
+                if belongs_to_handler && self.skips_handler(action, &list, state).await? {
                     // The job would stop the undoing that it has caused itself.
                     found.skipped_handlers += 1;
                 } else if skips_children && state.parent_instance_id.is_some() {
@@ -192,7 +213,7 @@ impl HubView {
                 } else {
                     targets.push(state.instance_id.clone());
                     // The end of a handler starts no further one.
-                    if !belongs_to_handler {
+                    if !belongs_to_handler && action.applies_to(status) {
                         names.insert(state.name.clone());
                     }
                 }
@@ -208,6 +229,42 @@ impl HubView {
         found.is_exact = after.is_none();
         found.notes = self.handler_notes(request, &names);
         Ok((found, targets))
+    }
+
+    /// Whether a job would stop something that an ended instance has left running.
+    async fn drops_work(
+        &self,
+        request: &JobRequest,
+        list: &ListFilter,
+        state: &OrchestrationState,
+    ) -> Result<bool, Status> {
+        let (action, id) = (request.action, &state.instance_id);
+        if !action.info().in_job.drops_unawaited(list, state.orchestration_status())
+            || !self.api.0.metadata.supports(Feature::UnawaitedSteps)
+        {
+            return Ok(false);
+        }
+        let is_recursive = request.recursive && action == Action::Terminate;
+        Ok(is_recursive || self.end_state(id).await?.has_unawaited_activities)
+    }
+
+    /// Whether a job skips a handler, or a descendant of one.
+    async fn skips_handler(
+        &self,
+        action: Action,
+        list: &ListFilter,
+        state: &OrchestrationState,
+    ) -> Result<bool, Status> {
+        let skips_undoing = action.info().in_job.skips_undoing(list, &state.name)
+            && self.api.0.metadata.supports(Feature::Waivers);
+        Ok(action == Action::Cancel
+            || (skips_undoing && self.end_state(&state.instance_id).await?.is_undoing))
+    }
+
+    async fn end_state(&self, id: &str) -> Result<EndState, Status> {
+        let query = GetState { at: InstanceKey::new(self.id, id), ..Default::default() };
+        let answer = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
+        Ok(answer.end.map(|it| *it).unwrap_or_default())
     }
 
     /// Says which handlers a job would start for orchestrations with these names.
@@ -379,6 +436,17 @@ fn skip_text(reason: SkipReason) -> &'static str {
             "The handler of the instance, or of a descendant, has not ended."
         }
         SkipReason::Handler => "The instance is a handler, or a descendant of one.",
+        SkipReason::DueUndoing => {
+            "The undoing of the instance, or of a descendant, has not completed. Repair its handler, or waive it."
+        }
+        SkipReason::Waived => "The instance belongs to a handler that is waived.",
+        SkipReason::CopyOfHandler => {
+            "The instance belongs to an undoing. Restart it with its own id."
+        }
+        SkipReason::OutdatedHandler => {
+            "The instance belongs to an undoing whose instance may have run again. Repair it alone, or waive it."
+        }
+        SkipReason::RunsOnce => "The instance, or a descendant, has the rule once.",
         SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
         SkipReason::NewSteps => "New steps have followed the failure. Reset the instance instead.",
         SkipReason::NoSuchStep => "The history has no step with this name.",

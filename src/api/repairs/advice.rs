@@ -12,6 +12,21 @@ use crate::input::shell::instance_command;
 /// Maximum number of steps in one list of a sentence.
 const NAMED_STEPS: usize = 5;
 
+/// The repair that a user has tried.
+#[derive(Clone, Copy)]
+pub(crate) enum Attempt<'a> {
+    Rewind,
+    Reset(&'a StepRef),
+    Restart,
+}
+
+impl<'a> Attempt<'a> {
+    /// A reset to `step`, or without it a rewind.
+    pub(crate) fn of(step: Option<&'a StepRef>) -> Attempt<'a> {
+        step.map_or(Attempt::Rewind, Attempt::Reset)
+    }
+}
+
 /// Says why the repair of `root` is not safe, and what to do instead. Returns `None` if it is safe.
 ///
 /// The obstacle can be in a descendant. For example, an order cannot be rewound if its failed child has already sent a refund. The
@@ -19,9 +34,14 @@ const NAMED_STEPS: usize = 5;
 pub(crate) fn refusal(
     hub: &str,
     root: &str,
-    step: Option<&StepRef>,
+    attempt: Attempt<'_>,
     preview: &Preview,
 ) -> Option<String> {
+    let (verb, step) = match attempt {
+        Attempt::Rewind => ("rewound", None),
+        Attempt::Reset(step) => ("reset", Some(step)),
+        Attempt::Restart => ("restarted", None),
+    };
     let PreviewRefusal { instance, reason, steps } = preview.refusal.as_ref()?;
     let first = steps.first().cloned().unwrap_or_default();
     let (cause, number) = (step_name(&first), first.number);
@@ -91,6 +111,29 @@ pub(crate) fn refusal(
             "{subject} has a handler that is still running; wait for the handler, or terminate it; see: {}",
             instance_command("get", instance, &format!("--task-hub {hub}"))
         ),
+        SkipReason::DueUndoing => {
+            let handler = preview.undone.clone().unwrap_or_default().instance;
+            format!(
+                "{subject} is not undone, because its handler {handler} has not completed, so a step could take effect twice; \
+                 repair the handler, or waive it if a person has settled the matter; see: {}",
+                instance_command("get", &handler, &format!("--task-hub {hub}"))
+            )
+        }
+        SkipReason::Waived => {
+            "its undoing was waived, by a person or by a rewind of its instance, so nothing may be undone".to_owned()
+        }
+        SkipReason::CopyOfHandler => {
+            "it belongs to an undoing, and its instance would not hear of a copy; restart it with its own id".to_owned()
+        }
+        SkipReason::OutdatedHandler => {
+            "the instance that it undoes may have run again, so it could undo steps of that run; if its steps are still right, \
+             add --undo-anyway, and otherwise waive the handler"
+                .to_owned()
+        }
+        SkipReason::RunsOnce => format!(
+            "{subject} has the rule once, so it must not start from its beginning; rewind or reset {instance} itself, or purge \
+             it if it should run once more"
+        ),
         SkipReason::Terminated => format!(
             "{subject} was terminated, although its status is Failed; only a reset continues it"
         ),
@@ -108,7 +151,6 @@ pub(crate) fn refusal(
         ),
         _ => return Some(Rejection::NotFailed { instance: instance.clone() }.to_string()),
     };
-    let verb = if step.is_some() { "reset" } else { "rewound" };
     Some(format!("orchestration instance cannot be {verb}: {root}; {problem}"))
 }
 
@@ -116,7 +158,7 @@ pub(crate) fn refusal(
 fn advice_after_undoing(undone: &UndoneBy) -> String {
     match undone {
         UndoneBy { is_complete: false, .. } => {
-            "the handler has not completed, so repair the handler first".to_owned()
+            "the handler has not completed, so repair the handler first, or waive it".to_owned()
         }
         UndoneBy { parent, .. } if parent.is_empty() => "restart the instance instead".to_owned(),
         UndoneBy { parent, .. } => format!(

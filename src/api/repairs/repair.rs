@@ -8,15 +8,16 @@ use durahub_proto::{ErrorReason, Text, own, wire};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use super::advice;
+use super::advice::{self, Attempt};
 use crate::api::status::{from_cluster_error, from_rejection};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{ControlStep, Repair, RepairOptions, Revision, StepResult};
-use crate::engine::repair::{GetRepair, Preview, StepRef};
+use crate::engine::command::{ControlStep, Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepRef, UndoneBy};
 use crate::engine::state::SkipReason;
 use crate::engine::state::message::ParentRef;
 use crate::engine::{Command, HubId, InstanceKey, Rejection};
 use crate::partition::reader;
+use crate::partition::state_machine::VersionGate as _;
 
 /// Number of children that a preview reads at the same time.
 const READS_AT_ONCE: usize = 16;
@@ -31,6 +32,8 @@ pub(crate) struct RepairRequest {
     /// The token of an earlier preview.
     pub(crate) token: Option<String>,
     pub(crate) completes: Option<StepResult>,
+    /// The option `--undo-anyway`.
+    pub(crate) undoes_anyway: bool,
 }
 
 /// What a repair would do at one moment.
@@ -58,7 +61,12 @@ impl Api {
             shifts_timers: request.shift_timers,
             ..Default::default()
         };
-        let repair = RepairRequest { options, reason: request.reason, ..Default::default() };
+        let repair = RepairRequest {
+            options,
+            reason: request.reason,
+            undoes_anyway: request.undo_anyway,
+            ..Default::default()
+        };
         self.repair(hub, request.instance_id, repair).await
     }
 
@@ -69,10 +77,12 @@ impl Api {
         instance: String,
         request: RepairRequest,
     ) -> Result<Vec<String>, Status> {
-        let RepairRequest { step, options, reason, token, completes } = request;
+        let RepairRequest { step, options, reason, token, completes, undoes_anyway } = request;
         self.check_payload("reason", reason.as_ref())?;
         let options = self.complete_options(hub, options).await?;
-        let checked = Box::pin(self.check_repair(hub, &instance, step.as_ref(), options)).await?;
+        let checked =
+            Box::pin(self.check_repair(hub, &instance, step.as_ref(), options, undoes_anyway))
+                .await?;
         if token.is_some_and(|token| token != checked.token) {
             return Err(ErrorReason::ChangedMeanwhile.error(format!(
                 "{instance} has changed since the preview; look at the new preview, and suspend the instance if it keeps changing"
@@ -80,7 +90,7 @@ impl Api {
         }
         let hub_name = self.0.dispatch.hub_name(hub);
         if let Some(refusal) =
-            advice::refusal(&hub_name, &instance, step.as_ref(), &checked.preview)
+            advice::refusal(&hub_name, &instance, Attempt::of(step.as_ref()), &checked.preview)
         {
             return Err(ErrorReason::RepairRefused.error(refusal));
         }
@@ -118,16 +128,64 @@ impl Api {
         instance: &str,
         step: Option<&StepRef>,
         options: RepairOptions,
+        undoes_anyway: bool,
     ) -> Result<CheckedRepair, Status> {
         let at = InstanceKey::new(hub, instance);
         let query = GetRepair { at, step: step.cloned(), now: self.now(), ..Default::default() };
-        let checked = self.ask_family(query.clone(), options).await?;
+        let checked = self.check_family(query.clone(), options, undoes_anyway).await?;
         // Only the descendants' answers show whose events a reset must drop.
         let forgotten_senders = checked.preview.forgotten_senders();
         if forgotten_senders.is_empty() {
             return Ok(checked);
         }
-        self.ask_family(query, RepairOptions { forgotten_senders, ..checked.options }).await
+        self.check_family(
+            query,
+            RepairOptions { forgotten_senders, ..checked.options },
+            undoes_anyway,
+        )
+        .await
+    }
+
+    /// Whether a rule of a task hub can forbid that the steps of an orchestration run a second time.
+    pub(crate) fn has_obstacles(&self, hub: HubId) -> bool {
+        self.0.metadata.supports(Feature::Waivers) && self.end_rules(hub).revision > 0
+    }
+
+    /// Like [`Api::ask_family`], and also asks the handlers of the family, or the instance of a handler.
+    pub(super) async fn check_family(
+        &self,
+        query: GetRepair,
+        options: RepairOptions,
+        undoes_anyway: bool,
+    ) -> Result<CheckedRepair, Status> {
+        let InstanceKey { hub, instance } = query.at.clone();
+        if !self.has_obstacles(hub) {
+            return Box::pin(self.ask_family(query, options)).await;
+        }
+        let query = GetRepair { has_obstacles: true, ..query };
+        let mut checked = Box::pin(self.ask_family(query.clone(), options.clone())).await?;
+        // A program may repair an order as soon as it has seen the end of its handler, before the order has.
+        if let (Some(refusal), Some(undone)) = (&checked.preview.refusal, &checked.preview.undone)
+            && refusal.reason == SkipReason::DueUndoing
+            && self.await_news_of(hub, &refusal.instance, &undone.instance).await?
+        {
+            checked = Box::pin(self.ask_family(query, options)).await?;
+        }
+        let preview = &mut checked.preview;
+        let refuse =
+            |instance, reason| Some(PreviewRefusal { instance, reason, steps: Vec::new() });
+        for (child, handler) in std::mem::take(&mut preview.lost_handlers) {
+            if preview.refusal.is_none() && self.is_due(hub, &handler).await? {
+                preview.refusal = refuse(child, SkipReason::DueUndoing);
+                preview.undone = Some(UndoneBy { instance: handler, ..Default::default() });
+            }
+        }
+        if preview.refusal.is_none()
+            && let Some(reason) = self.refusal_of_undoing(hub, &instance, undoes_anyway).await?
+        {
+            preview.refusal = refuse(instance, reason);
+        }
+        Ok(checked)
     }
 
     async fn ask_family(
@@ -136,8 +194,11 @@ impl Api {
         options: RepairOptions,
     ) -> Result<CheckedRepair, Status> {
         let InstanceKey { hub, instance } = query.at.clone();
-        let ask =
-            |query: GetRepair| read_partition(self.0.partitions.of(hub, &query.at.instance), query);
+        let GetRepair { has_obstacles, is_restart, is_copy, .. } = query;
+        let ask = |query: GetRepair| {
+            let partition = self.0.partitions.of(hub, &query.at.instance);
+            read_partition(partition, GetRepair { has_obstacles, is_restart, is_copy, ..query })
+        };
         let answer = ask(GetRepair { options: Some(options.clone()), ..query }).await?;
         let missing = || from_rejection(Rejection::NotFound { instance: instance.clone() });
         let (revision, step, parent) =
@@ -213,17 +274,24 @@ impl Api {
         let step = step.map(|name| StepRef { number: None, name: name.to_owned() });
         let mut results = Vec::new();
         for instance in instances {
-            let checked =
-                match Box::pin(self.check_repair(hub, &instance, step.as_ref(), options.clone()))
-                    .await
-                {
-                    Err(status) if status.code() == tonic::Code::NotFound => continue,
-                    checked => checked?,
-                };
+            let checked = match Box::pin(self.check_repair(
+                hub,
+                &instance,
+                step.as_ref(),
+                options.clone(),
+                false,
+            ))
+            .await
+            {
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                checked => checked?,
+            };
             let refusal = checked.preview.refusal.as_ref().map(|it| match it.reason {
                 reason @ (SkipReason::RunningChild
                 | SkipReason::ChildReplaced
                 | SkipReason::Undone
+                | SkipReason::DueUndoing
+                | SkipReason::RunsOnce
                 | SkipReason::RunningHandler) => reason,
                 reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,

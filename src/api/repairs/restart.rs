@@ -3,10 +3,12 @@
 use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
+use super::advice::{self, Attempt};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{Restart, Start};
+use crate::engine::command::{RepairOptions, Restart, Start};
 use crate::engine::read::GetState;
-use crate::engine::state::is_entity;
+use crate::engine::repair::{GetRepair, Preview};
+use crate::engine::state::{SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 const LOG_TARGET: &str = "durahub::api::restart";
@@ -17,7 +19,15 @@ impl Api {
         hub: HubId,
         request: wire::RestartInstanceRequest,
     ) -> Result<wire::RestartInstanceResponse, Status> {
-        let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id } = request;
+        let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id, undo_anyway } =
+            request;
+        let check =
+            self.check_restart(hub, &instance_id, restart_with_new_instance_id, undo_anyway);
+        let (preview, hub_name) = (check.await?, self.0.dispatch.hub_name(hub));
+        if let Some(refusal) = advice::refusal(&hub_name, &instance_id, Attempt::Restart, &preview)
+        {
+            return Err(ErrorReason::RepairRefused.error(refusal));
+        }
         let (target, command) = if restart_with_new_instance_id {
             let request = self.build_copy_request(hub, &instance_id).await?;
             (
@@ -42,6 +52,42 @@ impl Api {
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
         }
+    }
+
+    /// Asks an orchestration and its descendants whether they may run again. Only the refusal of the preview has a meaning.
+    async fn check_restart(
+        &self,
+        hub: HubId,
+        instance: &str,
+        is_copy: bool,
+        undoes_anyway: bool,
+    ) -> Result<Preview, Status> {
+        if !self.has_obstacles(hub) || is_entity(instance) {
+            return Ok(Preview::default());
+        }
+        let at = InstanceKey::new(hub, instance);
+        let query = GetRepair { at, is_restart: true, is_copy, ..Default::default() };
+        let check = self.check_family(query, RepairOptions::default(), undoes_anyway);
+        Ok(Box::pin(check).await?.preview)
+    }
+
+    /// Returns the targets of a job that must not be restarted.
+    pub(crate) async fn refused_restarts(
+        &self,
+        hub: HubId,
+        instances: Vec<String>,
+        is_copy: bool,
+    ) -> Result<Vec<SkippedInstance>, Status> {
+        let mut refused = Vec::new();
+        for instance in instances {
+            let refusal = match self.check_restart(hub, &instance, is_copy, false).await {
+                Err(status) if status.code() == tonic::Code::NotFound => continue,
+                preview => preview?.refusal,
+            };
+            refused
+                .extend(refusal.map(|it| SkippedInstance { instance, reason: it.reason.into() }));
+        }
+        Ok(refused)
     }
 
     /// Creates a request that starts a copy of an existing instance. The copy has a new id, but the same name, version,

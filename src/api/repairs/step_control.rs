@@ -15,7 +15,7 @@ use crate::api::model::{
 };
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, StepControl, StepResult};
+use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
 use crate::engine::repair::GetNextAttempts;
 use crate::input::choice::{deserialize_by_name, one_of};
 use crate::input::payload;
@@ -99,6 +99,8 @@ struct CheckedStep {
     number: u32,
     /// Set if the action applies to the next attempt: the sentence that says so.
     retry_note: Option<String>,
+    /// Set if the activity has outlived its execution.
+    unawaited: Option<TaskId>,
 }
 
 pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
@@ -144,6 +146,7 @@ impl HubView {
         }
         let kind = if action == StepAction::Fire { "timer" } else { "activity" };
         let problem = match steps[..] {
+            [step] if step.is_unawaited && step.kind == action.kind() => return Ok(step),
             // Only `complete` also rewinds a failed orchestration.
             [_] if run.status == InstanceStatus::Failed && action != StepAction::Complete => {
                 "has failed; rewind it to run the step again, or use the action complete".to_owned()
@@ -192,7 +195,11 @@ impl HubView {
             );
         }
         let retried = self.next_attempts(&run).await?;
-        let number = Self::find_step(&run, &retried, step, action)?.number;
+        let step = Self::find_step(&run, &retried, step, action)?;
+        let (number, unawaited) = (step.number, step.unawaited_key.as_deref().cloned());
+        if unawaited.is_some() {
+            self.api.check_upgraded(Feature::UnawaitedSteps, "changes of unawaited activities")?;
+        }
         let mut retry_note = None;
         // A history cannot tell the timer of a retry from a long wait after a caught error, so only the operator may fire it.
         if let Some(timer) = retried.get(&number).copied().flatten() {
@@ -208,7 +215,7 @@ impl HubView {
                 "the step has failed, so the action applies to its next attempt; {advice}"
             ));
         }
-        Ok(CheckedStep { run, number: number as u32, retry_note })
+        Ok(CheckedStep { run, number: number as u32, retry_note, unawaited })
     }
 
     /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
@@ -218,9 +225,10 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<RepairPreview, Status> {
-        let CheckedStep { run, number, retry_note } = self.check_step(id, step, request).await?;
+        let CheckedStep { run, number, retry_note, unawaited } =
+            self.check_step(id, step, request).await?;
         let mut preview = RepairPreview::default();
-        if run.status == InstanceStatus::Failed {
+        if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let options = RepairOptions { repeat_failed: true, ..Default::default() };
             preview = self.preview(id, None, &options).await?;
             preview
@@ -249,7 +257,8 @@ impl Api {
         step: &str,
         request: StepRequest,
     ) -> Result<own::ControlStepResponse, Status> {
-        let CheckedStep { run, number, retry_note } = hub.check_step(id, step, &request).await?;
+        let CheckedStep { run, number, retry_note, unawaited } =
+            hub.check_step(id, step, &request).await?;
         let StepRequest { action, result, error, no_retry, .. } = request;
         let result = result.map(Text::from);
         let mut response = own::ControlStepResponse {
@@ -257,7 +266,7 @@ impl Api {
             is_next_attempt: retry_note.is_some(),
             notes: Vec::from_iter(retry_note),
         };
-        if run.status == InstanceStatus::Failed {
+        if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let request = RepairRequest {
                 options: command::RepairOptions { repeats_failed: true, ..Default::default() },
                 token: Some(format!("{}-{}", run.event_count, run.execution_id)),
@@ -283,6 +292,7 @@ impl Api {
             control: action.stored().into(),
             result,
             failure,
+            unawaited,
         };
         self.propose_step_control(command).await.map(|()| response)
     }

@@ -5,14 +5,14 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::advice;
-use super::advice::step_name;
+use super::advice::{self, Attempt, step_name};
 use super::repair::RepairRequest;
 use crate::api::Api;
 use crate::api::actions::ResetOptions;
 use crate::api::model::{HubView, StepKind};
 use crate::engine::command;
 use crate::engine::repair::{self, StepGroup, StepRef};
+use crate::engine::state::SkipReason;
 
 pub(crate) use durahub_proto::own::RepairOptions;
 
@@ -42,6 +42,9 @@ pub(crate) struct RepairPreview {
     /// Instance ids of the handlers that have run for the instance, or for an affected descendant. At most 1,000.
     #[serde(default)]
     pub(crate) handlers: Vec<String>,
+    /// Whether the option `undoAnyway` would lift the refusal.
+    #[serde(skip)]
+    pub(crate) needs_undo_anyway: bool,
 }
 
 /// Checks the options of a repair. Refuses one that the repair would ignore.
@@ -49,7 +52,7 @@ pub(crate) fn stored_options(
     options: &RepairOptions,
     is_reset: bool,
 ) -> Result<command::RepairOptions, Status> {
-    let RepairOptions { repeat_failed, shift_timers, ref drop_events } = *options;
+    let RepairOptions { repeat_failed, shift_timers, ref drop_events, .. } = *options;
     if repeat_failed && is_reset {
         return Err(Status::invalid_argument(
             "repeatFailed: only a rewind has this option; a reset repeats all steps from its step on",
@@ -184,9 +187,12 @@ impl HubView {
         let step = to.map(|to| step_ref("to", to)).transpose()?;
         let stored =
             self.api.complete_options(self.id, stored_options(options, step.is_some())?).await?;
-        let checked = Box::pin(self.api.check_repair(self.id, id, step.as_ref(), stored)).await?;
+        let check = self.api.check_repair(self.id, id, step.as_ref(), stored, options.undo_anyway);
+        let checked = Box::pin(check).await?;
+        let reason = checked.preview.refusal.as_ref().map(|it| it.reason);
         Ok(RepairPreview {
-            refusal: advice::refusal(&self.name, id, step.as_ref(), &checked.preview),
+            needs_undo_anyway: reason == Some(SkipReason::OutdatedHandler),
+            refusal: advice::refusal(&self.name, id, Attempt::of(step.as_ref()), &checked.preview),
             steps: affected_steps(id, checked.preview.steps()),
             warnings: self.api.repair_warnings(self.id, id, &checked).await,
             handlers: checked.preview.hazards.handlers.into_iter().take(ENTRIES_MAX).collect(),
@@ -210,6 +216,7 @@ impl Api {
             reason: options.reason.map(Text::from),
             token: options.revision,
             completes: None,
+            undoes_anyway: options.undo_anyway,
         };
         self.repair(hub.id, id, request).await
     }

@@ -4,6 +4,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use durahub_proto::own::handler_service_client::HandlerServiceClient;
 use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::own::{self, Instance};
@@ -242,6 +243,19 @@ impl Target {
         let request = options.into_wire(self.id);
         let answer = self.rpc.restart_instance(request).await.map_err(Failure::from)?;
         print_id(self.output, &answer.into_inner().instance_id)
+    }
+
+    pub(super) async fn waive(self) -> anyhow::Result<()> {
+        let request = own::WaiveHandlerRequest { instance_id: self.id.clone() };
+        let answer =
+            HandlerServiceClient::new(self.connection.clone()).waive_handler(request).await;
+        let own::WaiveHandlerResponse { handler_id, was_waived } = json::answer_of(answer)?;
+        if was_waived {
+            let handler = output::escape_controls(&handler_id);
+            let text = format!("nothing has changed: the handler {handler} is already waived");
+            Failure::new(Reason::Unchanged, text).unless(self.is_idempotent)?;
+        }
+        Target { id: handler_id, ..self }.print_done("waived")
     }
 
     async fn ending(&self) -> Ending {

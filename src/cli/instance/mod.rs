@@ -118,6 +118,14 @@ pub(super) enum InstanceCommand {
     ///
     /// The command first shows which steps run again. Events that were raised after the step arrive again.
     Reset(repair::ResetArgs),
+    /// Say that a person has settled what a failed or terminated handler has left undone.
+    ///
+    /// Until a handler with --undoes has completed or is waived, its instance cannot be restarted or reset. After the waiver, no
+    /// repair runs the handler again. `durahub instance list due:yes` lists the handlers that need a repair or a waiver.
+    Waive {
+        /// Id of the handler, or of its instance.
+        id: String,
+    },
     /// Send an open activity again, complete it or fail it, or fire a timer.
     ///
     /// For an activity that waits for its retry, complete and fail apply to the next attempt. For the failed
@@ -385,6 +393,7 @@ async fn execute(
         InstanceCommand::Suspend(args) => target(args.id).suspend(args.options).await,
         InstanceCommand::Resume(args) => target(args.id).resume(args.options).await,
         InstanceCommand::Restart(args) => target(args.id).restart(args.options).await,
+        InstanceCommand::Waive { id } => target(id).waive().await,
         InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
         InstanceCommand::Executions { id } => repairs.executions(id).await,
         InstanceCommand::Reset(args) => repairs.reset(args).await,

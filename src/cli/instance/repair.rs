@@ -102,6 +102,7 @@ fn step_row(step: &Step) -> [String; 6] {
         output::escape_controls(&step.name),
         match step.state {
             _ if step.is_dropped => "dropped".to_owned(),
+            _ if step.is_unawaited => "open, not awaited".to_owned(),
             StepState::Unneeded if has_result => "result unused".to_owned(),
             // The server cannot see whether the orchestrator has read the event.
             StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),

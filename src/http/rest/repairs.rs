@@ -8,13 +8,14 @@ use utoipa_axum::routes;
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
 use crate::api::actions::{ActionRequest, ResetOptions};
-use crate::api::changes::{ControlStep, ResendActivities, ResentActivities};
+use crate::api::changes::{ControlStep, ResendActivities, ResentActivities, WaiveHandler};
 use crate::api::model::{ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(preview_repair))
         .routes(routes!(reset_orchestration))
+        .routes(routes!(waive_handler))
         .routes(routes!(control_step))
         .routes(routes!(resend_activities))
         .routes(routes!(list_executions))
@@ -24,13 +25,14 @@ pub(super) fn routes() -> Routes {
 ///
 /// With `to`, the preview is that of a reset. The request changes nothing.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/preview", tag = "Orchestrations",
-    params(("to", Query), ("repeatFailed", Query), ("shiftTimers", Query), ("dropEvents", Query)),
+    params(("to", Query), ("repeatFailed", Query), ("shiftTimers", Query), ("dropEvents", Query), ("undoAnyway", Query)),
     responses((status = 200, body = RepairPreview)))]
 async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
     let options = RepairOptions {
         repeat_failed: request.switch("repeatFailed")?,
         shift_timers: request.switch("shiftTimers")?,
         drop_events: request.query.list("dropEvents"),
+        undo_anyway: request.switch("undoAnyway")?,
     };
     Ok(Json(
         request.hub().await?.preview(&request.id(), request.query.optional("to"), &options).await?,
@@ -44,6 +46,15 @@ async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
     request_body = ResetOptions, responses((status = 204)))]
 async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
     request.act(ActionRequest::Reset(request.json()?)).await
+}
+
+/// Says that a person has settled what a failed or terminated handler has left undone.
+///
+/// The id is that of the handler, or of its instance. Afterwards this instance can be restarted or reset, and no repair runs the
+/// handler again. The request is safe to repeat.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/waive", tag = "Orchestrations", responses((status = 204)))]
+async fn waive_handler(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(WaiveHandler { id: request.id() }).await
 }
 
 /// Sends an open activity again, completes it or fails it, or fires a timer.

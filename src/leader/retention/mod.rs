@@ -9,7 +9,9 @@
 //! was restarted in the meantime remains. [`pace`] leaves time for other work.
 //!
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
-//! and as long as a rewind of its parent may need it. [`earlier_runs`] and [`entities`] are further parts of a pass.
+//! as long as an undoing is due, and as long as a rewind of its parent may need it.
+//!
+//! [`earlier_runs`] and [`entities`] are further parts of a pass.
 
 mod earlier_runs;
 mod entities;
@@ -27,14 +29,14 @@ use tokio::sync::watch;
 use self::pace::Pace;
 use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
-use crate::engine::command::{Purge, PurgeTarget};
+use crate::engine::command::{Feature, Purge, PurgeTarget, Waive};
 use crate::engine::read::{
-    self, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
+    self, GetHead, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
 };
 use crate::engine::{
-    Command, HubId, InstanceKey, ListCursor, Rejection, Reply, View, decode_answer,
+    Command, HubId, InstanceKey, InstanceSizes, ListCursor, Rejection, Reply, View, decode_answer,
 };
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use crate::partition::{Partitions, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
 
@@ -203,6 +205,12 @@ impl RetentionTask {
             let mut targets = Vec::new();
             for (mut node, _) in expired.into_iter().zip(needed).filter(|(_, is_needed)| !is_needed)
             {
+                if let Some(handler) = &node.due_handler
+                    && partition.supports(Feature::Waivers)
+                {
+                    self.waive_if_deleted(hub, &node.target.instance, handler).await?;
+                    continue;
+                }
                 reader::add_earlier_children(&self.partitions, hub, &mut node).await?;
                 if !self.has_running_descendant(hub, &node).await? {
                     targets.push(node.target);
@@ -244,7 +252,8 @@ impl RetentionTask {
             ended_before: Some(cut_off),
             ..Default::default()
         });
-        match decode_answer(partition.propose_if_admitted(command.into_bytes(), Deletion).await?) {
+        let command = partition.encode(command, &InstanceSizes::DEFAULT);
+        match decode_answer(partition.propose_if_admitted(command, Deletion).await?) {
             Some(Ok(Reply::Purged { count })) => {
                 self.metrics.for_hub(hub).removed.increment(count.into());
                 Ok(count as usize)
@@ -261,6 +270,28 @@ impl RetentionTask {
                 Ok(0)
             }
         }
+    }
+
+    /// Version 0.1.1 has deleted handlers without telling their instances, which would now stay for ever.
+    async fn waive_if_deleted(
+        &self,
+        hub: HubId,
+        instance: &str,
+        handler: &str,
+    ) -> Result<(), Error> {
+        let (partition, at) = (self.partitions.of(hub, handler), InstanceKey::new(hub, handler));
+        if handler != instance
+            && reader::read(partition, GetHead { at: at.clone(), steps: false })
+                .await?
+                .record
+                .is_none()
+        {
+            let command = Command::Waive(Waive { at, handled: instance.to_owned() });
+            partition
+                .propose_if_admitted(partition.encode(command, &InstanceSizes::DEFAULT), Deletion)
+                .await?;
+        }
+        Ok(())
     }
 
     /// A child stays while its parent cannot be asked.

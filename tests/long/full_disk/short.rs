@@ -148,10 +148,7 @@ async fn low_disk_space_refuses_new_work_first_and_growth_later() {
         &refused.await.unwrap(),
         "(storage.low_free) the node refuses new instances and new task hubs",
     );
-    let again = wire::RestartInstanceRequest {
-        instance_id: "ended".into(),
-        restart_with_new_instance_id: false,
-    };
+    let again = wire::RestartInstanceRequest { instance_id: "ended".into(), ..Default::default() };
     check(&rpc.restart_instance(again).await.unwrap_err(), "storage.low_free");
     let mut other_hub = client.in_hub("another").rpc();
     let hub = wire::CreateTaskHubRequest { recreate_if_exists: false };

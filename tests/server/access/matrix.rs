@@ -79,6 +79,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.InstanceControlService/CancelInstance",
             "/durahub.v1.InstanceService/ResetInstance",
             "/durahub.v1.InstanceService/ControlStep",
+            "/durahub.v1.HandlerService/WaiveHandler",
             "/durahub.v1.RetryService/ResendActivities",
             "/durahub.v1.InstanceService/SendEvent",
             "/durahub.v1.EntityService/CallEntity",

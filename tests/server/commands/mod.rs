@@ -25,6 +25,7 @@ mod jobs;
 mod keys;
 mod limits;
 mod moving;
+mod once;
 mod progress;
 mod repairs;
 mod replacements;
@@ -36,6 +37,7 @@ mod surfaces;
 mod unawaited;
 mod undoing;
 mod values;
+mod waivers;
 mod workers;
 
 use std::fs::File;

@@ -53,6 +53,7 @@ instance restart             | restart_orchestration              | /restart?id=
 instance rewind              | rewind_orchestration               | /rewind?id=a
 instance reset               | reset_orchestration                | /reset?id=a
 instance reset --dry-run     | preview_repair                     | /reset?id=a&to=0
+instance waive               | waive_handler                      | /waive?id=a
 instance step                | control_step                       | /step?id=a&step=0
 instance purge               | purge_orchestration                | /purge?id=a
 entity delete                | purge_entity                       | /purge-entity?id=@e@1

@@ -1,6 +1,6 @@
 //! Activities that are still open when their orchestration completes.
 
-use harness::actions::complete;
+use harness::actions::{complete, continue_as_new, fail, failure, schedule_task, start_child};
 use harness::wait::until;
 use harness::{TestServer, Worker};
 
@@ -41,5 +41,55 @@ async fn a_new_task_hub_runs_them_and_each_drop_is_counted_and_shown() {
     let (_, mut worker) = server.client_and_worker().await;
     line(&server, "hub limit default --activity mail --resume").await.code(0);
     worker.next_activity().await;
+    worker.expect_nothing(QUIET).await;
+}
+
+#[tokio::test]
+async fn after_each_kind_of_end_an_operator_sees_and_controls_them() {
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
+    let (client, mut worker) = server.client_and_worker().await;
+    let ends =
+        [complete(2, ""), fail(2, failure("KeyError", "")), continue_as_new(2, "", Vec::new())];
+    for (id, end) in ["completed", "failed", "loop"].into_iter().zip(ends) {
+        line(&server, "hub limit default --activity mail --pause").await.code(0);
+        client.start(id, "Order", "").await;
+        answer(&mut worker, id, vec![schedule_task(1, "mail", ""), end]).await;
+        if id == "loop" {
+            answer(&mut worker, id, Vec::new()).await;
+        }
+        let status = client.status(id).await;
+        line(&server, "hub limit default --activity mail --resume").await.code(0);
+        worker.next_activity().await;
+        let steps = async || line(&server, &format!("instance steps {id}")).await.out;
+        assert!(steps().await.contains("open, not awaited"), "{id}");
+        assert!(page(&server, &format!("orchestrations/{id}?step=0")).await.contains("Change…"));
+
+        line(&server, &format!("instance step {id} mail resend")).await.code(0);
+        worker.next_activity().await;
+        line(&server, &format!("instance step {id} mail fail")).await.code(0);
+        assert!(!steps().await.contains("open"), "{id}");
+        assert_eq!(client.status(id).await, status);
+    }
+}
+
+#[tokio::test]
+async fn a_recursive_termination_and_a_job_for_ended_instances_drop_them() {
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
+    let (client, mut worker) = server.client_and_worker().await;
+    line(&server, "hub limit default --activity mail --pause").await.code(0);
+    client.start("trip", "Trip", "").await;
+    answer(&mut worker, "trip", vec![start_child(1, "child", "Child", "")]).await;
+    let last_turn = vec![schedule_task(1, "mail", ""), fail(2, failure("KeyError", ""))];
+    answer(&mut worker, "child", last_turn).await;
+    answer(&mut worker, "trip", vec![complete(2, "")]).await;
+    leave_mail(&server, &mut worker, "job").await;
+
+    line(&server, "instance terminate trip --recursive").await.code(0);
+    let is_dropped = async || line(&server, "instance steps child").await.out.contains("dropped");
+    until("the child drops its mail", is_dropped).await;
+    line(&server, "job create terminate name:Order --yes").await.code(9);
+    line(&server, "job create terminate status:completed --yes").await.code(0);
+    assert_eq!(rest(&server, "/jobs/1").await["changed"], 1);
+    line(&server, "hub limit default --activity mail --resume").await.code(0);
     worker.expect_nothing(QUIET).await;
 }

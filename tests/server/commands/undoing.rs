@@ -13,17 +13,17 @@ use super::{line, request, rest};
 
 const RULE: &str = "hub handler default --orchestration Order --on-cancel undo --on-failure undo";
 
-async fn with_rule(mark: &str) -> TestServer {
+pub(super) async fn with_rule(mark: &str) -> TestServer {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     line(&server, format!("{RULE} {mark}").trim()).await.code(0);
     server
 }
 
-async fn ending(server: &TestServer, id: &str) -> Value {
+pub(super) async fn ending(server: &TestServer, id: &str) -> Value {
     rest(server, &format!("/orchestrations/{id}")).await["ending"].take()
 }
 
-async fn handler_of(server: &TestServer, id: &str) -> String {
+pub(super) async fn handler_of(server: &TestServer, id: &str) -> String {
     until("the handler starts", async || ending(server, id).await["handlerStatus"].is_string())
         .await;
     ending(server, id).await["handlerInstanceId"].as_str().unwrap().to_owned()

@@ -179,12 +179,17 @@ impl Plan<'_> {
     }
 
     /// Handles a termination during a cancel. It ends the grace, or else the wait for children that has followed it.
+    ///
+    /// A terminated order stays running during its undoing, which invites a second termination. That one must not end the grace, or
+    /// the refund would come before the running charge.
     pub(crate) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
+        let is_repeated = record.is_being_terminated() && self.has(Feature::Waivers);
         match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
             Some(cancel) => {
                 cancel.open_children = 0;
                 self.write(at, record);
             }
+            None if is_repeated => {}
             None => self.begin_cancel(
                 at,
                 record,

@@ -47,11 +47,13 @@ impl Plan<'_> {
         });
     }
 
-    pub(crate) fn derive_deadlines(&mut self, hub: HubId, limits: &WorkLimits) {
-        let settings = limits.limits.iter().map(|it| &it.settings);
-        let deadlines =
-            settings.filter_map(|it| Some((it.name.clone(), it.deadline_milliseconds?))).collect();
-        self.change_end_rules(hub, |old| EndRules { deadlines, ..old });
+    pub(crate) fn derive_from_limits(&mut self, hub: HubId, limits: &WorkLimits) {
+        let settings = || limits.limits.iter().map(|it| &it.settings);
+        let deadlines = settings()
+            .filter_map(|it| Some((it.name.clone(), it.deadline_milliseconds?)))
+            .collect();
+        let once = settings().filter_map(|it| Some((it.name.clone(), it.once?))).collect();
+        self.change_end_rules(hub, |old| EndRules { deadlines, once, ..old });
     }
 
     /// A task hub that has never had a rule gets no row, as in older versions.

@@ -134,6 +134,7 @@ impl Plan<'_> {
                 self.send_result_to_parent(at, record, end.clone(), report);
                 self.report_run_end(at.hub, record.run.as_deref(), Some(status));
                 self.report_handler_status(at, record, status);
+                record.hears_of_waiver = self.is_undoing(at, record);
                 let nanos = time.saturating_sub(record.created);
                 self.emit(Effect::InstanceEnded { hub: at.hub, status, nanos });
                 self.emit(EndedRuns::of_orchestration(at, &record.name, nanos, end));
@@ -161,7 +162,12 @@ impl Plan<'_> {
             }
             // These have reported their end before.
             Ending::Replacement | Ending::RepeatedChild | Ending::NextRun => {}
-            Ending::Repair => self.report_handler_status(at, record, OrchestrationStatus::Running),
+            Ending::Repair => {
+                self.report_handler_status(at, record, OrchestrationStatus::Running);
+                if let Some(handler) = record.due_handler() {
+                    self.waive_handler(at, handler);
+                }
+            }
             Ending::ContinueAsNew => {}
         }
     }
@@ -210,6 +216,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         handler_of,
         ancestors,
         has_begun_step,
+        is_waived,
         starts_no_handler,
         receipts,
         earlier_children,
@@ -234,6 +241,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         cancel: _,
         undoing: _,
         awaits_consent: _,
+        hears_of_waiver: _,
         undone_with: _,
         keeps_activities: _,
         retries_from: _,
@@ -316,6 +324,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         handler_of,
         ancestors,
         has_begun_step,
+        is_waived,
         starts_no_handler,
         receipts,
         earlier_children,

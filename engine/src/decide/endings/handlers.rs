@@ -63,7 +63,7 @@ impl Plan<'_> {
             );
             let status = OrchestrationStatus::Running.into();
             record.handler =
-                Some(Box::new(HandlerRef { instance, status, undoes, has_begun_step: false }));
+                Some(Box::new(HandlerRef { instance, status, undoes, ..Default::default() }));
         }
         report.handler = record.handler.as_deref().cloned();
         report.shrink(None, INPUT_BYTES);
@@ -175,7 +175,9 @@ impl Plan<'_> {
             handled,
             MessageBody::HandlerChanged(HandlerMessage { handler, child: None }),
         );
-        if status == OrchestrationStatus::Failed {
+        let leaves_undoing_due =
+            status == OrchestrationStatus::Terminated && self.is_undoing(at, record);
+        if (status == OrchestrationStatus::Failed || leaves_undoing_due) && !record.is_waived {
             self.emit(Effect::HandlerFailed { at: at.clone() });
         }
     }
@@ -203,6 +205,7 @@ pub(crate) fn receive_handler_status(
     handler.undoes = known.undoes;
     // A restarted handler has forgotten its steps.
     handler.has_begun_step |= known.has_begun_step;
+    handler.is_waived |= known.is_waived;
     if let Some(parent) = record.parent_ref() {
         let message = HandlerMessage { handler: handler.clone(), child: Some(parent.link) };
         plan.send(at.hub, parent.instance, MessageBody::HandlerChanged(message));
@@ -236,5 +239,6 @@ fn update_child(
 }
 
 fn is_news(known: &HandlerRef, reported: &HandlerRef) -> bool {
-    known.instance == reported.instance && known.status != reported.status
+    let is_new_waiver = reported.is_waived && !known.is_waived;
+    known.instance == reported.instance && (known.status != reported.status || is_new_waiver)
 }

@@ -6,6 +6,7 @@
 //! - [`terminate`], [`cancel`], [`deadlines`]: the three causes besides the orchestration's own code;
 //! - [`descendants`], [`receipts`]: how an end reaches all descendants, and learns that they have ended;
 //! - [`end_rules`], [`handlers`], [`undoing`]: the orchestration that starts after an end;
+//! - [`waivers`]: an undoing that has failed, and that a person settles;
 //! - [`generation_end`], [`unawaited`]: the duties of each end, and the activities that outlive it;
 //! - [`purge`]: the deletion of ended orchestrations, and of the states of entities.
 
@@ -20,3 +21,4 @@ pub(crate) mod receipts;
 pub(crate) mod terminate;
 pub(crate) mod unawaited;
 pub(crate) mod undoing;
+pub(crate) mod waivers;

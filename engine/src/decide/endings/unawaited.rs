@@ -114,7 +114,9 @@ impl Plan<'_> {
             open = TASKS.with(at).from((at, unawaited.since)).rows(self.view);
             open.retain(|(_, task)| task.is_carried);
         }
-        if has_left_activities(record) {
+        if has_left_activities(record)
+            || (record.is_terminal() && self.has(Feature::UnawaitedSteps))
+        {
             open = TASKS.with(at).rows(self.view);
         }
         let has_any = !open.is_empty();

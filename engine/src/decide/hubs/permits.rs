@@ -47,7 +47,7 @@ pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult
         (settings.concurrent != Some(0), settings.per_tag.is_empty(), pattern)
     });
     all.revision = plan.stamp.sequence;
-    plan.derive_deadlines(hub, &all);
+    plan.derive_from_limits(hub, &all);
     plan.push(Event::LimitsWritten { hub, limits: all });
     plan.emit(Effect::LimitsChanged);
     Ok(Reply::Done)

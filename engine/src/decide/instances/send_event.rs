@@ -56,7 +56,11 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
             });
         }
         // The orchestration is active, or the request does not allow a next run after this end.
-        (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
+        (Some(start), Some(record))
+            if only_if_missing
+                || !is_replaced(&record, &start)
+                || !plan.allows_new_start(&at, &record) =>
+        {
             raise(plan, &at, record, event)?
         }
         // The id is new, or its last run has ended.
@@ -153,6 +157,9 @@ impl NextRun {
         record: &InstanceRecord,
         received: Position,
     ) -> Option<NextRun> {
+        if !plan.allows_new_start(at, record) {
+            return None;
+        }
         let mut unseen = read::inbox_one_by_one(plan.view, at, Some(received));
         let (first_event, request) =
             unseen.find_map(|(position, event)| Some((position, start_of(&event)?)))?;

@@ -14,7 +14,8 @@ use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
 use crate::state::{
-    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, Request, TimerKind, TimerRecord,
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, Request, Rerun, SkipReason,
+    TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Effect, read};
@@ -41,11 +42,13 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     let start_hash = command.value_hash;
     let is_repeated =
         !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
+    let runs_once = existing.as_ref().is_some_and(|it| !plan.allows_new_start(&at, it));
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
-        ReuseDecision::Reject if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
-        ReuseDecision::Reject => return Err(Rejection::AlreadyExists { instance: at.instance }),
-        ReuseDecision::Create => {}
+        ReuseDecision::Create if !runs_once => {}
+        _ if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
+        _ if runs_once => return Err(Rejection::RunsOnce { instance: at.instance }),
+        _ => return Err(Rejection::AlreadyExists { instance: at.instance }),
     }
     // A replacement would cut a cancel short, or run beside the undoing of the old orchestration.
     match &existing {
@@ -72,9 +75,20 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     if !record.accepts(Request::Restart) {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
+    // The sender has checked the whole family, and explains each obstacle that it finds.
+    if plan.obstacle(&at, &record, Rerun::Restart).is_some() {
+        return Err(Rejection::InstanceChanged { instance: at.instance });
+    }
     let request = restart_request(plan, &at, &record);
     create(plan, &at, Some(&record), request, None);
     Ok(Reply::Started { instance: at.instance })
+}
+
+impl Plan<'_> {
+    /// Whether a start without a parent may replace an orchestration, if its reuse policy says so.
+    pub(crate) fn allows_new_start(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        self.obstacle(at, record, Rerun::NewStart).is_none()
+    }
 }
 
 /// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
@@ -109,29 +123,56 @@ fn start_unless_active(
     message: StartMessage,
 ) {
     let StartMessage { request, parent, repaired_generations, ancestors } = message;
-    if existing.as_ref().is_some_and(|existing| !existing.is_terminal()) {
-        if let Some(parent) = parent {
-            let text = format!(
-                "orchestration instance already exists: {}; it has not ended, so no child can have its id",
-                at.instance
-            );
-            let mut details = failure("SubOrchestrationAlreadyExists", text);
-            // A retry can succeed once the orchestration that occupies the child's id has ended.
-            details.is_non_retriable = false;
-            plan.answer(at.hub, &parent, None, Some(details));
-        }
-        return;
-    }
-    let is_repeated = |old: &InstanceRecord| {
+    let was_started_by = |old: &InstanceRecord, generations: &[u64]| {
         old.parent_instance() == parent.as_ref().map(Parent::instance)
-            && old.link.is_some_and(|link| repaired_generations.contains(&link.generation))
+            && old.link.is_some_and(|link| generations.contains(&link.generation))
     };
+    let is_repeated = |old: &InstanceRecord| was_started_by(old, &repaired_generations);
+    if let Some(old) = &existing {
+        let rerun = match &parent {
+            None => Rerun::NewStart,
+            Some(it) if is_repeated(old) || was_started_by(old, &[it.link.generation]) => {
+                Rerun::OwnParent
+            }
+            Some(_) => Rerun::OtherParent,
+        };
+        if let Some(details) = refusal_of_child(at, old, plan.obstacle(at, old, rerun)) {
+            if let Some(parent) = &parent {
+                plan.answer(at.hub, parent, None, Some(details));
+            }
+            return;
+        }
+    }
     let earlier = existing.map(|old| {
         let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
         plan.end_generation(at, old, &ending).earlier
     });
     let record = new_record(plan, at, request, parent);
     plan.write(at, InstanceRecord { earlier: earlier.unwrap_or_default(), ancestors, ..record });
+}
+
+/// Returns the failure for a parent, if its child cannot replace `old`.
+fn refusal_of_child(
+    at: &InstanceKey,
+    old: &InstanceRecord,
+    obstacle: Option<SkipReason>,
+) -> Option<wire::TaskFailureDetails> {
+    const EXISTS: &str = "SubOrchestrationAlreadyExists";
+    let runs_once = obstacle == Some(SkipReason::RunsOnce);
+    let (error_type, problem) = match obstacle {
+        _ if runs_once => (
+            "SubOrchestrationRunsOnlyOnce",
+            "its name has the rule once, so no child replaces it; if this child is new work, give it an id of its own, because \
+             the SDKs for Python and Go generate the same ids after each continue-as-new",
+        ),
+        _ if !old.is_terminal() => (EXISTS, "it has not ended, so no child can have its id"),
+        Some(_) => (EXISTS, "its undoing has not completed; repair its handler, or waive it"),
+        None => return None,
+    };
+    let text = format!("orchestration instance already exists: {}; {problem}", at.instance);
+    // A retry can succeed once the orchestration that occupies the child's id has ended, or was undone.
+    let is_non_retriable = runs_once && old.is_terminal();
+    Some(wire::TaskFailureDetails { is_non_retriable, ..failure(error_type, text) })
 }
 
 /// Begins the run of a starting event, with `executionStarted` at `position`. The caller must write the returned record.
@@ -168,6 +209,10 @@ pub(crate) fn create(
         plan.end_generation(at, old.clone(), &Ending::Replacement);
     }
     let mut record = new_record(plan, at, request, parent);
+    if let Some(old) = existing.filter(|it| it.is_handler() && plan.is_undoing(at, it)) {
+        // They mark the handler as one that undoes.
+        record.ancestors.clone_from(&old.ancestors);
+    }
     plan.ask_handled_instance(at, &mut record);
     plan.write(at, record);
 }

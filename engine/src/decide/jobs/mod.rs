@@ -11,15 +11,15 @@ use super::repairs::repair;
 use super::repairs::repair::RepairRequest;
 use super::{Plan, decide};
 use crate::command::{
-    AdvanceJob, Cancel, CreateJob, RaiseEvent, Restart, Resume, Rewind, SetJobState, Suspend,
-    Terminate,
+    AdvanceJob, Cancel, CreateJob, Feature, RaiseEvent, Restart, Resume, Rewind, SetJobState,
+    Suspend, Terminate,
 };
 use crate::repair::StepRef;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{MessageBody, StartMessage};
 use crate::state::tables::{JOB_PROGRESS, JOBS};
 use crate::state::{
-    InstanceKey, InstanceRecord, JOBS_KEPT, JobAction, JobRecord, JobSpec, SKIPPED_KEPT,
+    InstanceKey, InstanceRecord, JOBS_KEPT, JobAction, JobRecord, JobSpec, Rerun, SKIPPED_KEPT,
     SkipReason, SkippedInstance,
 };
 use crate::{Command, Effect, Event, read};
@@ -110,6 +110,39 @@ pub(crate) fn advance_job(plan: &mut Plan<'_>, command: &AdvanceJob) -> CommandR
     Ok(Reply::Progress { done })
 }
 
+/// Says why a job skips an orchestration without trying its action.
+fn check_target(
+    plan: &Plan<'_>,
+    step: &AdvanceJob,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Result<(), SkipReason> {
+    let (action, filter) = (step.spec.action(), &step.spec.filter);
+    let may_drop_work = plan.has(Feature::UnawaitedSteps)
+        && action.drops_unawaited(filter, record.status())
+        && (step.spec.recursive || read::has_work_to_drop(plan.view, at, record));
+    if !action.applies_to(record.status()) && !may_drop_work {
+        return Err(SkipReason::WrongStatus);
+    }
+    if (record.handler_of.is_some() && action == JobAction::Cancel)
+        || (action.skips_undoing(filter, &record.name) && plan.is_undoing(at, record))
+    {
+        return Err(SkipReason::Handler);
+    }
+    if record.parent.is_some() && action.skips_children(filter) {
+        return Err(SkipReason::Child);
+    }
+    if let Some(refused) = step.refused.iter().find(|it| it.instance == at.instance) {
+        return Err(refused.reason());
+    }
+    let rerun = match action {
+        JobAction::Restart => Rerun::Restart,
+        JobAction::RestartWithNewId => Rerun::Copy,
+        _ => return Ok(()),
+    };
+    plan.obstacle(at, record, rerun).map_or(Ok(()), Err)
+}
+
 /// Applies the action of a job to one orchestration. Each command that this function uses adds nothing to `plan` before
 /// its rejection.
 fn apply_action(
@@ -119,15 +152,7 @@ fn apply_action(
     record: &InstanceRecord,
 ) -> Result<(), SkipReason> {
     let JobSpec { recursive, event, payload, .. } = &step.spec;
-    if !step.spec.action().applies_to(record.status()) {
-        return Err(SkipReason::WrongStatus);
-    }
-    if record.handler_of.is_some() && step.spec.action() == JobAction::Cancel {
-        return Err(SkipReason::Handler);
-    }
-    if record.parent.is_some() && step.spec.action().skips_children(&step.spec.filter) {
-        return Err(SkipReason::Child);
-    }
+    check_target(plan, step, at, record)?;
     let (hub, instance_id, reason): (_, _, Option<Text>) =
         (at.hub, at.instance.clone(), payload.clone());
     let command = match step.spec.action() {
@@ -157,9 +182,6 @@ fn apply_action(
             Command::RaiseEvent(RaiseEvent { hub, request })
         }
         action @ (JobAction::Rewind | JobAction::Reset) if step.repairs => {
-            if let Some(refused) = step.refused.iter().find(|it| it.instance == instance_id) {
-                return Err(refused.reason());
-            }
             let to = (action == JobAction::Reset)
                 .then(|| StepRef { number: None, name: step.spec.step.clone() });
             let options = step.spec.options.as_ref();

@@ -24,7 +24,7 @@ use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
     ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, Request,
-    SkipReason, TimerKind, TimerRecord,
+    Rerun, SkipReason, TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
 use crate::{Event, read};
@@ -63,7 +63,10 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
     let is_repeated =
         need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
-    if is_repeated && matches!(old.phase(), Phase::Terminated | Phase::Cancelled) {
+    if is_repeated
+        && matches!(old.phase(), Phase::Terminated | Phase::Cancelled)
+        && plan.obstacle(at, &old, Rerun::Restart).is_none()
+    {
         return start_by_message(plan, at, start);
     }
     // The ancestors continue, so they were not undone, or a reset has accepted that.
@@ -99,6 +102,8 @@ pub(crate) fn apply(
     let mut past = History::read(plan.view, at, &old);
     let rewrite =
         Rewrite::of(&past, &old, request.step, request.options).map_err(|(reason, _)| reason)?;
+    let rerun = if request.step.is_some() { Rerun::Reset } else { Rerun::Rewind };
+    plan.obstacle(at, &old, rerun).map_or(Ok(()), Err)?;
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
     renumber(&mut past, &rewrite);

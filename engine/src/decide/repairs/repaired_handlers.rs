@@ -26,6 +26,7 @@ pub(crate) fn answer_handler(plan: &mut Plan<'_>, at: &InstanceKey, handler: Str
     if !read::head(plan.view, at).is_some_and(|it| it.waived_handlers.contains(&handler)) {
         return plan.send(at.hub, handler, MessageBody::HandlerMayRun(()));
     }
+    plan.waive_handler(at, &handler);
     let output = Some("\"its instance has continued, so nothing may be undone\"".into());
     plan.send(
         at.hub,

@@ -16,13 +16,19 @@ use crate::repair::{History, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
-    InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord, TimerKind,
+    ActionKey, InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord,
+    TimerKind,
 };
 use crate::{Effect, Event, read};
 
 pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> CommandResult {
     let at = InstanceKey::new(command.hub, command.instance.clone());
     let changed = || Rejection::InstanceChanged { instance: command.instance.clone() };
+    if let Some(task) = &command.unawaited {
+        return change_unawaited(plan, task.key(), &command)
+            .map(|()| Reply::Done)
+            .ok_or_else(changed);
+    }
     let mut record = read::active(plan.view, &at, command.generation).ok_or_else(changed)?;
     let request = match command.control() {
         StepControl::Resend | StepControl::Fire => Request::RunStep,
@@ -34,6 +40,28 @@ pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
     change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
     plan.write(&at, record);
     Ok(Reply::Done)
+}
+
+/// Changes an activity whose generation has ended. Its result goes where that of a worker would go.
+fn change_unawaited(plan: &mut Plan<'_>, item: ActionKey, command: &ControlStep) -> Option<()> {
+    let (record, task) = (read::head(plan.view, &item.at)?, read::task(plan.view, &item)?);
+    let is_own = item.generation == record.generation;
+    if (is_own && !record.is_terminal()) || command.control() == StepControl::Fire {
+        return None;
+    }
+    plan.emit(Effect::ActivityGivenUp { item: item.clone() });
+    plan.push(Event::TaskClosed { item: item.clone() });
+    if command.control() == StepControl::Resend {
+        let task = TaskRecord { scheduled: plan.stamp.now, lost_deliveries: 0, ..task };
+        plan.open_attempt(item.next_attempt(), task, &record);
+    } else if task.is_carried {
+        plan.close_carried(&item);
+    } else if is_own {
+        let (result, failure) = (command.result.clone(), command.failure.clone());
+        let result = CompleteActivity { result, failure, ..Default::default() };
+        plan.receive_result(&item.at, record, result.event(task.task_id, 0, plan.stamp.now));
+    }
+    Some(())
 }
 
 /// Returns `None` if the step does not allow the change.

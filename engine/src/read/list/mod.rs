@@ -131,6 +131,10 @@ pub struct ListFilter {
     #[doc(hidden)]
     #[prost(message, repeated, tag = "23")]
     pub steps: Vec<TextPattern>,
+    /// True lists only the handlers that a person must repair or waive, false only the other orchestrations.
+    #[doc(hidden)]
+    #[prost(bool, optional, tag = "24")]
+    pub is_due: Option<bool>,
 }
 
 /// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
@@ -201,6 +205,7 @@ impl ListFilter {
             || self.is_retrying.is_some()
             || !self.causes.is_empty()
             || !self.steps.is_empty()
+            || self.is_due.is_some()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -213,6 +218,7 @@ impl ListFilter {
             && self.includes_id(at)
             && self.includes_origin(record)
             && self.includes_state(record)
+            && self.is_due.is_none_or(|it| it == super::needs_person(view, at.hub, record))
             && self.includes_texts(view, at, record)
             && self.includes_steps(view, at, record)
     }

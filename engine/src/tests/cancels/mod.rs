@@ -3,9 +3,11 @@
 mod deadlines;
 mod descendants;
 mod inputs;
+mod once;
 mod replacements;
 mod unawaited;
 mod undoing;
+mod waivers;
 
 use OrchestrationStatus::{Completed, ContinuedAsNew, Failed, Running, Terminated};
 use serde_json::{Value, json};

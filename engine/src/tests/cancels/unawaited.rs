@@ -133,3 +133,40 @@ fn a_repair_does_not_bring_back_the_retries_of_an_activity_that_has_lost_a_race(
         assert_eq!(read::task(&partition.rows, &charge.next_attempt()).is_none(), has_lost);
     }
 }
+
+#[test]
+fn the_undoing_of_an_ancestor_drops_the_activities_of_a_failing_turn() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", vec![crate::tests::repairs::partition::child(1, "c")]);
+    let last_turn = [vec![schedule_activity(1)], end(Failed)].concat();
+    let charge = partition.answer("c", last_turn).ready_activities().remove(0);
+    partition.answer("a", end(Failed));
+    partition.handler_of("a");
+    assert_eq!(read::task(&partition.rows, &charge), None);
+}
+
+#[test]
+fn an_operator_resends_and_ends_an_activity_whose_generation_has_ended() {
+    use command::StepControl::{Fail, Resend};
+    for status in [Completed, ContinuedAsNew] {
+        let mut partition = TestPartition::upgraded();
+        let mut mail = partition.leave_activity(status, true);
+        for (control, open) in [(Resend, 1), (Fail, 0)] {
+            let step = command::ControlStep {
+                hub: HUB,
+                instance: "a".into(),
+                control: control.into(),
+                unawaited: Some(task_id(&mail)),
+                ..Default::default()
+            };
+            let outcome = partition.propose(Command::ControlStep(step.clone()));
+            assert!(outcome.is_ok() && !partition.propose(Command::ControlStep(step)).is_ok());
+            assert_eq!(
+                (outcome.ready_activities().len(), partition.open_and_dropped().0),
+                (open, open)
+            );
+            mail = mail.next_attempt();
+        }
+        assert_eq!(partition.record("a").unawaited.map_or(0, |it| it.carried), 0);
+    }
+}

@@ -6,13 +6,13 @@ use crate::tests::repairs::partition::{child, fail, lock};
 
 impl TestPartition {
     /// Lets the handler of an instance begin a step, and complete.
-    fn undo(&mut self, instance: &str) {
+    pub(super) fn undo(&mut self, instance: &str) {
         let handler = self.handler_of(instance);
         self.begin_activity(&handler, 1);
         self.answer(&handler, end(Completed));
     }
 
-    fn try_rewind(&mut self, instance: &str) -> bool {
+    pub(super) fn try_rewind(&mut self, instance: &str) -> bool {
         let revision = command::Revision::of(&self.record(instance));
         let rewind =
             command::Repair { hub: HUB, instance: instance.into(), revision, ..Default::default() };
@@ -20,7 +20,7 @@ impl TestPartition {
     }
 }
 
-fn replacement() -> wire::CreateInstanceRequest {
+pub(super) fn replacement() -> wire::CreateInstanceRequest {
     let replaceable_status = vec![Running.into(), Terminated.into()];
     let policy = wire::OrchestrationIdReusePolicy { replaceable_status, ..Default::default() };
     wire::CreateInstanceRequest {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::EndingSimulation;
 use crate::InstanceRecord;
 use crate::command::Feature;
+use crate::state::Phase;
 use crate::tests::index_checks::check_retries;
 
 impl EndingSimulation {
@@ -23,6 +24,9 @@ impl EndingSimulation {
         }
         for (instance, new) in &records {
             let Some(old) = earlier.get(instance).filter(|old| *old != new) else { continue };
+            if self.has(Feature::Waivers) {
+                self.check_rerun(instance, old, new);
+            }
             if old.generation == new.generation {
                 check_generation(instance, old, new, &self.state.have_ended);
                 self.count_changes(old, new);
@@ -31,6 +35,19 @@ impl EndingSimulation {
             }
         }
         self.state.records = records;
+    }
+
+    /// A step can deliver several messages, so only a state that no message leaves proves a fault.
+    fn check_rerun(&mut self, instance: &str, old: &InstanceRecord, new: &InstanceRecord) {
+        self.counts.add("waiver", u64::from(new.is_waived && !old.is_waived));
+        if old.generation == new.generation {
+            return;
+        }
+        assert!(!(old.is_waived && new.is_handler()), "the waived {instance} runs again (S24)");
+        // A reset continues the orchestration, and keeps its time of creation.
+        let is_replaced = old.created != new.created;
+        let runs_once = self.state.rules.runs_once(old) && old.phase() == Phase::Completed;
+        assert!(!(runs_once && is_replaced), "{instance} has run twice (S25)");
     }
 
     fn count_changes(&mut self, old: &InstanceRecord, new: &InstanceRecord) {

@@ -41,6 +41,7 @@ fn every_orchestration_ends_in_the_right_order() {
         ("repair", 200),
         ("stale turn", 100),
         ("retry", 100),
+        ("waiver", 10),
     ];
     run_cases("DURAHUB_ENDINGS_SEED", 400, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));
@@ -151,6 +152,9 @@ impl EndingSimulation {
             }
             if self.random.one_in(2) {
                 rules.deadlines.insert(name.into(), *self.random.pick(&[50_000, 500_000]));
+            }
+            if self.has(Feature::Once) && self.random.one_in(4) {
+                rules.once.insert(name.into(), true);
             }
         }
         for partition in self.partitions() {

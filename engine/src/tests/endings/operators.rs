@@ -6,19 +6,35 @@ use super::{EndingSimulation, HUB, SECOND};
 use crate::Command;
 use crate::command::{
     AdvanceJob, Cancel, ControlStep, Feature, ForceTerminate, Purge, PurgeTarget, Repair,
-    RepairOptions, Restart, Revision, SendEvent, Terminate,
+    RepairOptions, Restart, Revision, SendEvent, Terminate, Waive,
 };
 use crate::event::failure;
 use crate::read::{self, ListFilter, ListOrder};
 use crate::repair::StepRef;
 use crate::state::{JobAction, JobSpec};
-use crate::tests::builders::{key, raise_event, resume, rewind, start, start_request, suspend};
+use crate::tests::builders::{
+    key, raise_event, resume, rewind, start, start_request, suspend, task_id,
+};
 
 impl EndingSimulation {
     pub(super) fn act_as_operator(&mut self) {
+        if self.has(Feature::Waivers) && self.random.one_in(6) {
+            return self.waive_a_handler();
+        }
         let instance = self.random_instance();
         let command = self.random_request(&instance);
         let _ = self.request(&instance, command);
+    }
+
+    fn waive_a_handler(&mut self) {
+        let handlers = self.state.records.iter().filter(|(_, it)| it.is_handler());
+        let handlers: Vec<_> =
+            handlers.map(|(id, it)| (id.clone(), it.handler_of.clone())).collect();
+        if !handlers.is_empty() {
+            let (handler, handled) = self.random.pick(&handlers).clone();
+            let waive = Waive { at: key(&handler), handled: handled.unwrap_or_default() };
+            let _ = self.request(&handler, Command::Waive(waive));
+        }
     }
 
     fn random_request(&mut self, instance: &str) -> Command {
@@ -108,6 +124,10 @@ impl EndingSimulation {
         };
         if command.control() == crate::command::StepControl::Fail {
             command.failure = Some(failure("Oops", "an operator has failed the step"));
+        }
+        if self.has(Feature::UnawaitedSteps) && self.random.one_in(2) {
+            let open = self.open_activities();
+            command.unawaited = open.iter().find(|it| it.at.instance == instance).map(task_id);
         }
         Command::ControlStep(command)
     }

@@ -197,6 +197,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::search::commands());
     entries.extend(super::cancels::commands());
     entries.extend(super::retries::commands());
+    entries.extend(super::waivers::commands());
     entries
 }
 

@@ -121,6 +121,7 @@ pub(crate) fn records() -> Vec<Entry> {
     };
     let details = DetailsAnswer {
         retries: Vec::new(),
+        unawaited: Vec::new(),
         record: Some(Default::default()),
         entity: Some(Default::default()),
         waiting: vec!["w".into()],

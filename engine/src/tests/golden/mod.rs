@@ -33,6 +33,7 @@ mod schedules;
 mod search;
 mod source;
 mod undoing;
+mod waivers;
 
 use std::collections::BTreeSet;
 
@@ -109,6 +110,7 @@ fn tables() -> Vec<Entry> {
         cancels::records(),
         undoing::records(),
         retries::records(),
+        waivers::records(),
     ];
     tables.into_iter().flatten().collect()
 }

@@ -111,6 +111,8 @@ fn tree_node_ref() -> TreeNodeRef {
 
 fn tree_node() -> TreeNode {
     TreeNode {
+        has_work_to_drop: false,
+        due_handler: None,
         earlier: None,
         parent: None,
         target: target(),

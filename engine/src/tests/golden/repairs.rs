@@ -35,6 +35,7 @@ pub(super) fn commands() -> Vec<Entry> {
         completes: None,
     };
     let control = ControlStep {
+        unawaited: None,
         hub,
         instance: instance(),
         generation: 5,

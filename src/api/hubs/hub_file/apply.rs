@@ -197,7 +197,7 @@ impl Api {
                 .limits
                 .iter()
                 .filter(|it| it.deadline_milliseconds.is_some_and(|time| time > own::Limit::NEVER));
-            warnings.extend(deadlines.filter_map(|it| hub.missing_handler(&it.name)));
+            warnings.extend(deadlines.filter_map(|it| hub.missing_handler(&it.name, true)));
         }
         for (name, spec) in plan.schedules.iter().cloned() {
             if spec.is_some() {

@@ -11,7 +11,7 @@ use super::values::{Shape, is_same_key, text_of, texts_of};
 use crate::engine::state::EndRules;
 use crate::input::choice;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS};
-use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE, TEXTS, list};
+use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE, SWITCH, TEXTS, list};
 use crate::policy::{handlers, idle_entities};
 
 pub(super) const TASK_HUB: &str = "task_hub";
@@ -57,6 +57,7 @@ pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
         let shape = match option.value_name {
             COUNT | RATE => Shape::Number,
             TEXTS => Shape::Texts,
+            SWITCH => Shape::Switch,
             _ => Shape::Duration,
         };
         for kind in option.kinds {
@@ -106,12 +107,15 @@ impl FileOption {
         match self.place {
             Place::Limit(option) => {
                 let text = (option.get)(entry.limits.get(tag)?)?;
-                if self.shape == Shape::Texts {
-                    return list(&text).ok().map(Value::from);
+                match self.shape {
+                    Shape::Texts => list(&text).ok().map(Value::from),
+                    Shape::Switch => choice::switch(&text).ok().map(Value::from),
+                    _ => {
+                        let float = |_| text.parse().map(Value::Float);
+                        let number = text.parse().map(Value::Integer).or_else(float);
+                        Some(number.unwrap_or(Value::String(text)))
+                    }
                 }
-                let number =
-                    text.parse().map(Value::Integer).or_else(|_| text.parse().map(Value::Float));
-                Some(number.unwrap_or(Value::String(text)))
             }
             _ if !tag.is_empty() => None,
             Place::Setting(prefix) => {

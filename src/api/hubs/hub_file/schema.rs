@@ -44,6 +44,7 @@ fn property(shape: Shape, help: &str) -> Value {
         Shape::Texts | Shape::Durations => json!({ "type": ["string", "array"], "items": text }),
         Shape::Number => json!({ "type": ["number", "string"] }),
         Shape::Choice(choices) => json!({ "enum": choices }),
+        Shape::Switch => json!({ "type": ["boolean", "string"] }),
         Shape::Undoes => json!({ "enum": [true, false, HANDLERS[0].0, HANDLERS[1].0] }),
         Shape::Tags => json!({ "type": "object", "additionalProperties": text }),
         Shape::Payload => json!({}),

@@ -13,6 +13,7 @@ pub(super) enum Shape {
     Durations,
     Time,
     Choice(&'static [&'static str]),
+    Switch,
     Undoes,
     Tags,
     /// A list of changes can end up in a log, so it does not show such a value.

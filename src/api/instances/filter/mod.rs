@@ -26,7 +26,7 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 18] = [
+pub(crate) const KEYS: [(&str, &str, &str); 19] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("cause", "deadline", "why an instance was terminated: cancelled, deadline or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
@@ -44,6 +44,11 @@ pub(crate) const KEYS: [(&str, &str, &str); 18] = [
     ("held", "yes", "waits for a worker whose code fits its history"),
     ("retrying", "yes", "a failed step is being retried; error: and message: then test its error"),
     ("step", "charge", "waits for a step with this name, is retrying it, or has failed with it"),
+    (
+        "due",
+        "yes",
+        "a handler that has failed, or whose undoing was terminated, and that is not waived",
+    ),
     ("job", "3", "this job was the last one that has changed the instance"),
 ];
 
@@ -264,6 +269,8 @@ impl Conditions {
             vec![InstanceStatus::Failed]
         } else if !self.list.causes.is_empty() {
             vec![InstanceStatus::Terminated]
+        } else if self.list.is_due == Some(true) {
+            vec![InstanceStatus::Failed, InstanceStatus::Terminated]
         } else if !self.list.steps.is_empty() {
             vec![InstanceStatus::Running, InstanceStatus::Suspended, InstanceStatus::Failed]
         } else {
@@ -290,6 +297,7 @@ impl Conditions {
             }
             "step" => set_once(&mut list.steps, patterns(TextField::Name, raw)?),
             "root" => set_once(&mut list.is_root, switch()?),
+            "due" => set_once(&mut list.is_due, switch()?),
             "held" => {
                 self.only_active |= switch()? == Some(true);
                 set_once(&mut list.is_held, switch()?)

@@ -226,6 +226,7 @@ impl HubView {
             // The inbox belongs to the current execution.
             details.waiting.clear();
             details.retries.clear();
+            details.unawaited.clear();
             record = InstanceRecord {
                 generation: earlier.generation,
                 execution_id: earlier.execution_id,
@@ -283,6 +284,9 @@ impl HubView {
         {
             // Only the handler still runs.
             Arc::make_mut(&mut run.summary).end(Time(undoing.since));
+        }
+        if !details.unawaited.is_empty() {
+            Arc::make_mut(&mut run.summary).add_unawaited(details.unawaited, run.generation);
         }
         for it in record.interventions {
             let action = StepAction::ALL.into_iter().find(|action| action.stored() == it.control());

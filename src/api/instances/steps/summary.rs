@@ -14,8 +14,12 @@ use utoipa::ToSchema;
 use crate::api::model::{ServerRetries, StepAction, Time, excerpt};
 use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::engine::EventExtension;
-use crate::engine::read::RetriedActivity;
+use crate::engine::command::TaskId;
+use crate::engine::read::{RetriedActivity, UnawaitedActivity};
 use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
+
+/// The event id of a step that is not in the history.
+const NO_EVENT: i32 = -1;
 
 /// Kind of a step.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
@@ -83,7 +87,7 @@ pub(crate) struct Step {
     /// Id of the child, of the entity, or of the receiver of an event.
     pub(crate) instance_id: Option<String>,
     pub(crate) state: StepState,
-    /// Number of the orchestrator turn that has begun the step, from 1.
+    /// Number of the orchestrator turn that has begun the step, from 1. 0 for an activity of an earlier execution.
     pub(crate) turn: u32,
     pub(crate) scheduled_at: Time,
     /// Time at which a worker received the activity, or at which the lock was granted. Null if the time is unknown.
@@ -100,6 +104,12 @@ pub(crate) struct Step {
     /// Whether the activity was not awaited, and the server has dropped it. It has run only if a worker had it before.
     #[serde(default)]
     pub(crate) is_dropped: bool,
+    /// Whether the activity still waits or runs, although its execution has ended. Those of earlier executions come last.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unawaited: bool,
+    /// The key of such an activity.
+    #[serde(skip)]
+    pub(crate) unawaited_key: Option<Box<TaskId>>,
     pub(crate) error_type: Option<String>,
     /// For an ended activity that the server has retried: the number of its attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -119,6 +129,40 @@ pub(crate) struct Step {
     pub(super) event_id: i32,
     #[serde(skip)]
     pub(super) last_event: Option<u32>,
+}
+
+impl Step {
+    /// Returns an open step.
+    fn new(number: usize, kind: StepKind, name: &str, scheduled_at: Time) -> Step {
+        Step {
+            number,
+            kind,
+            name: excerpt(name).to_owned(),
+            instance_id: None,
+            state: StepState::Open,
+            turn: 0,
+            scheduled_at,
+            started_at: None,
+            ended_at: None,
+            due_at: None,
+            worker: None,
+            waits_for_worker: false,
+            waits_for_limit: false,
+            is_dropped: false,
+            is_unawaited: false,
+            unawaited_key: None,
+            error_type: None,
+            attempts: None,
+            server_retries: None,
+            is_refused: false,
+            input_bytes: None,
+            output_bytes: None,
+            interventions: Vec::new(),
+            event_id: NO_EVENT,
+            first_event: 0,
+            last_event: None,
+        }
+    }
 }
 
 /// The steps of the first `event_count` events of a history.
@@ -178,30 +222,15 @@ impl HistorySummary {
                     call,
                 });
                 self.steps.push(Step {
-                    number: self.steps.len(),
-                    kind: kind.into(),
-                    name: excerpt(name).to_owned(),
                     instance_id: target.map(str::to_owned),
                     state: if is_open { StepState::Open } else { state },
                     turn: self.turn,
-                    scheduled_at: time,
-                    started_at: None,
                     ended_at: (!is_open).then_some(time),
                     due_at: due.map(Time::from),
-                    worker: None,
-                    waits_for_worker: false,
-                    waits_for_limit: false,
-                    is_dropped: false,
-                    error_type: None,
-                    attempts: None,
-                    server_retries: None,
-                    is_refused: false,
                     input_bytes: bytes,
-                    output_bytes: None,
-                    interventions: Vec::new(),
                     event_id,
                     first_event: index,
-                    last_event: None,
+                    ..Step::new(self.steps.len(), kind.into(), name, time)
                 });
             }
             // A lock stays open from its grant to its release.
@@ -256,6 +285,31 @@ impl HistorySummary {
             step.server_retries = retries
                 .remove(&step.event_id)
                 .map(|it| Box::new(ServerRetries::of(it.progress, &it.failure.error_type)));
+        }
+    }
+
+    /// Opens the steps that have outlived the end of `generation` again, and adds those of earlier generations.
+    pub(super) fn add_unawaited(&mut self, activities: Vec<UnawaitedActivity>, generation: u64) {
+        let unneeded = (self.steps.iter())
+            .filter(|it| it.kind == StepKind::Activity && it.state == StepState::Unneeded);
+        let mut numbers: HashMap<_, _> = unneeded.map(|it| (it.event_id, it.number)).collect();
+        for UnawaitedActivity { key, task_id, name, scheduled } in activities {
+            let own = if key.generation == generation { numbers.remove(&task_id) } else { None };
+            let number = own.unwrap_or(self.steps.len());
+            if own.is_none() {
+                self.steps.push(Step::new(number, StepKind::Activity, &name, Time(scheduled)));
+                self.outlines.push(StepOutline {
+                    kind: repair::StepKind::Activity,
+                    event_id: NO_EVENT,
+                    turn: 0,
+                    result: None,
+                    has_failed: false,
+                    call: None,
+                });
+            }
+            let step = &mut self.steps[number];
+            (step.state, step.ended_at) = (StepState::Open, None);
+            (step.is_unawaited, step.unawaited_key) = (true, Some(Box::new(key)));
         }
     }
 

@@ -62,7 +62,8 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
         Action::named(name).ok_or_else(|| Status::not_found("this page does not exist"))?;
     let text = values.optional("payload").map(str::to_owned);
     let recursive = values.get("children") == "include";
-    let RepairOptions { repeat_failed, shift_timers, drop_events } = repair::options_in(values);
+    let RepairOptions { repeat_failed, shift_timers, drop_events, undo_anyway } =
+        repair::options_in(values);
     Ok(match action {
         Action::Raise => ActionRequest::Raise(RaiseOptions {
             event: values.get("event").to_owned(),
@@ -79,19 +80,24 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
             recursive,
             no_handler: values.get("handler") == "none",
         }),
-        Action::Rewind => {
-            ActionRequest::Rewind(RewindOptions { reason: text, repeat_failed, shift_timers })
-        }
+        Action::Rewind => ActionRequest::Rewind(RewindOptions {
+            reason: text,
+            repeat_failed,
+            shift_timers,
+            undo_anyway,
+        }),
         Action::Reset => ActionRequest::Reset(ResetOptions {
             to: values.get("to").to_owned(),
             reason: text,
             revision: values.optional("revision").map(str::to_owned),
             shift_timers,
             drop_events,
+            undo_anyway,
         }),
-        Action::Restart => {
-            ActionRequest::Restart(RestartOptions { new_id: values.get("ids") == "new" })
-        }
+        Action::Restart => ActionRequest::Restart(RestartOptions {
+            new_id: values.get("ids") == "new",
+            undo_anyway,
+        }),
         Action::Purge => ActionRequest::Purge(PurgeOptions { recursive }),
     })
 }

@@ -168,6 +168,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             .option("on-cancel", &it.on_cancel)
             .option("on-failure", &it.on_failure)
             .option("undoes", it.undoes.map(|undoes| if undoes { "yes" } else { "no" })),
+        Change::Waive(it) => in_hub("instance waive", &[&it.id]),
         Change::Resend(it) => CommandLine::new("hub resend", &[hub]).option("activity", [&it.name]),
         Change::CreateHub => CommandLine::new("hub create", &[hub]),
         Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
@@ -354,6 +355,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
             }
         }
         Change::Handlers(it) => ("PATCH", hub.join("settings"), json!(it.clone().into_settings())),
+        Change::Waive(it) => post(item("orchestrations", &it.id).join("waive")),
         Change::Resend(it) => post(hub.join("activities").join(&it.name).join("resend")),
         Change::CreateHub => ("PUT", hub, Value::Null),
         Change::DeleteHub => ("DELETE", hub, Value::Null),

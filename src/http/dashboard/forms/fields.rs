@@ -98,6 +98,11 @@ pub(super) async fn form(
             };
             new(verb, &object, body)
         }
+        Change::Waive(it) => {
+            let text = "Says that a person has settled what this handler has left undone. Its instance can then be restarted \
+                        or reset, and no repair runs the handler again. You cannot undo this.";
+            Form { is_destructive: true, ..new("Waive", &it.id, effect(text)) }
+        }
         Change::Resend(it) => {
             let text = "Each activity with this name that waits for its next attempt runs now. Limits still apply.";
             new("Resend", &it.name, effect(text))

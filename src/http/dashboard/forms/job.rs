@@ -33,6 +33,7 @@ pub(super) async fn form(
     let at_least = if found.is_exact { "" } else { "at least " };
     let targets = format!("{at_least}{}", instances(found.affected));
     let may_change = found.affected > 0 || !found.is_exact;
+    let drops_work = |status: InstanceStatus| found.with_work_to_drop.contains(&status);
     let body = html! {
         p.muted {
             "This is a dry run, and nothing has changed yet. "
@@ -47,7 +48,7 @@ pub(super) async fn form(
                 tr {
                     td { (status_badge(status)) }
                     td.number { (at_least) (number(found.matches.of(status))) }
-                    td { @if action.applies_to(status) { (action.info().label) } @else { span.muted { "Skip" } } }
+                    td { @if action.applies_to(status) { (action.info().label) } @else if drops_work(status) { "Drop what still runs" } @else { span.muted { "Skip" } } }
                 }
             }
         }))
@@ -65,7 +66,7 @@ pub(super) async fn form(
         @if found.skipped_handlers > 0 {
             p { "The job skips " (instances(found.skipped_handlers)) " that belong to handlers." }
         }
-        @if found.checked > found.refused { (repair::affected(&found.steps)) }
+        @if found.checked > found.refused && action != Action::Restart { (repair::affected(&found.steps)) }
         (repair::option_fields(page, action, values, &found.steps))
         @if found.checked > 0 && found.checked < found.affected + found.refused {
             p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }

@@ -112,7 +112,10 @@ pub(super) async fn form(
                     (optional(values, "retry-for", "A failed activity is retried for", "that of a pattern, or never"))
                     (optional(values, "retry-except", "Except errors that contain", "such as CardDeclined"))
                 }
-                (optional(values, "deadline", "An orchestration is cancelled after", "that of a pattern, or never"))
+                div.columns {
+                    (optional(values, "deadline", "An orchestration is cancelled after", "that of a pattern, or never"))
+                    (optional(values, "once", "An id runs only once", "yes or no"))
+                }
             };
             (if is_new { "Add" } else { "Change" }, body)
         }

@@ -29,7 +29,7 @@ use super::parts::text::sentence;
 use crate::api::Call;
 use crate::api::changes::{
     CallEntity, CallRequest, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
-    Operation as _, ResendActivities, SignalRequest, StartInstance, StartRequest,
+    Operation as _, ResendActivities, SignalRequest, StartInstance, StartRequest, WaiveHandler,
 };
 use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::HUB_SETTINGS;
@@ -314,6 +314,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
             Change::JobState { number: values.number("job")?, state: JobState::Running }
         }
         "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
+        "waive" => Change::Waive(WaiveHandler { id }),
         "resend" => Change::Resend(ResendActivities { name: text("name") }),
         "handler" => handler::change_of(values),
         "create-hub" => Change::CreateHub,
@@ -391,6 +392,7 @@ fn origin(page: &Page, hub: &str, change: &Change) -> Link {
         Change::Signal { id, .. } if id.is_empty() => links.section(Section::Entities),
         Change::Instance(InstanceAction { id, .. })
         | Change::Step(ControlStep { id, .. })
+        | Change::Waive(WaiveHandler { id })
         | Change::Call(CallEntity { id, .. })
         | Change::Signal { id, .. }
         | Change::DeleteEntity(DeleteEntity { id, .. })
@@ -417,6 +419,7 @@ pub(super) fn confirmation(form: &str) -> &'static str {
     match form {
         "handler" => "The handlers were set.",
         "step" => "The step was changed.",
+        "waive" => "The handler is waived.",
         "resend" => "The activities run again now.",
         "delete-entity" | "purge-entity" => "The entity was deleted.",
         "signal" | "pause-schedule" | "resume-schedule" | "delete-schedule" => {

@@ -48,7 +48,10 @@ pub(super) async fn form(
         summary = action.effect_at("this instance", &step);
     }
     let body = html! {
-        @if let Some(refusal) = refusal { p.problem { (sentence(refusal)) } } @else {
+        @if let Some(refusal) = refusal {
+            p.problem { (sentence(refusal)) }
+            @if preview.needs_undo_anyway { p.actions { (form_button(&page.here().with("undo-anyway", "yes"), "Undo anyway…")) } }
+        } @else {
             p { (summary) }
             (affected(&preview.steps))
             (warnings(&preview.warnings))
@@ -73,6 +76,7 @@ pub(super) fn options_in(values: &Parameters) -> RepairOptions {
     RepairOptions {
         repeat_failed: values.has("repeat-failed"),
         shift_timers: values.has("shift-timers"),
+        undo_anyway: values.has("undo-anyway"),
         drop_events: values
             .all("drop-event")
             .filter(|it| !it.is_empty())
@@ -167,7 +171,7 @@ pub(super) async fn step_form(
     if is_timer {
         values.set("do", StepAction::Fire.name());
     }
-    let has_failed = run.status == InstanceStatus::Failed;
+    let has_failed = run.status == InstanceStatus::Failed && !step.is_unawaited;
     let mut preview = RepairPreview::default();
     if has_failed {
         values.set("do", StepAction::Complete.name());

@@ -129,6 +129,10 @@ pub(crate) fn describe(limit: &Limit) -> String {
             1.. => format!("retried for {}", retry_time_text(it)),
             _ => format!("retried {}", retry_time_text(it)),
         }),
+        limit
+            .settings
+            .once
+            .map(|it| if it { "an id runs once" } else { "an id can run again" }.to_owned()),
         list_text(&limit.settings.retry_except)
             .map(|it| format!("not retried after {}", name(&it))),
         limit

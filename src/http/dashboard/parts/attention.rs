@@ -253,7 +253,7 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
         HubProblem::FailedHandlers(failed, filter) => {
             link = Some(("Failed handlers".to_owned(), links.list(filter)));
             format!(
-                "{} failed, so some steps may not be undone.",
+                "{} failed or ended early, so some steps may not be undone.",
                 count(failed, "handler has", "handlers have")
             )
         }

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::{ExpireEntities, Purge, PurgeEntities};
+use crate::command::{ExpireEntities, Feature, Purge, PurgeEntities};
 use crate::decide::Plan;
 use crate::decide::entities::entity_queue::EntityUpdate;
 use crate::read::Idleness;
@@ -76,9 +76,7 @@ pub(crate) fn purge(plan: &mut Plan<'_>, command: Purge) -> CommandResult {
         else {
             continue;
         };
-        // Retention waits for the activities that the orchestration has not awaited.
-        if command.ended_before.is_some() && read::has_unawaited_activities(plan.view, &at, &record)
-        {
+        if command.ended_before.is_some() && plan.outlasts_retention(&at, &record) {
             continue;
         }
         if seen.insert(target.instance.clone()) {
@@ -131,10 +129,17 @@ pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
 }
 
 impl Plan<'_> {
+    /// Retention waits for the activities that an orchestration has not awaited, and for an undoing that is due.
+    fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        read::has_unawaited_activities(self.view, at, record)
+            || (self.has(Feature::Waivers) && read::due_handler(self.view, at, record).is_some())
+    }
+
     /// Deletes an orchestration.
     pub(crate) fn remove(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         self.clear_events(at, record);
         self.count_purged_activities(at, record);
+        self.waive_purged(at, record);
         let later = !self.budget.spend(record);
         self.push(Event::InstanceRemoved { at: at.clone(), generation: record.generation, later });
         self.emit(Effect::InstanceGone { at: at.clone() });

@@ -19,6 +19,7 @@ pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
         @if !ending.earlier_handler_instance_ids.is_empty() {
             p { "Handlers before the repair:" @for id in &ending.earlier_handler_instance_ids { " " (instance_link(&page.links, id)) } }
         }
+        @if ending.is_waived { p { "The handler is waived, so no repair runs it again." } }
         @if let Some(id) = &ending.undone_with { p { "The undoing of " (instance_link(&page.links, id)) " includes its steps." } }
         @if let Some(text) = ending.unawaited_text() { p { "Activities that it has not awaited: " (text) "." } }
         @if let Some(id) = &ending.handler_of { p { "It handles the end of " (instance_link(&page.links, id)) "." } }

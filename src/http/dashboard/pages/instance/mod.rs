@@ -130,6 +130,9 @@ fn title(page: &Page, instance: &Instance) -> Markup {
                 @for action in actions {
                     (form_button(&links.page(action.name()).with("id", id), &format!("{}…", action.info().label)))
                 }
+                @if instance.ending.as_ref().is_some_and(|it| it.is_due) && page.may(Call::WaiveHandler) {
+                    (form_button(&links.page("waive").with("id", id), "Waive…"))
+                }
                 @if instance.status.has_ended() && page.may(Call::StartInstance) {
                     (form_button(&links.page("start").with("like", id), "Start similar…"))
                 }

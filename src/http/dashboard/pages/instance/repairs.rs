@@ -21,7 +21,7 @@ pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt:
             @if let Some(label) = control && page.may(Call::ControlStep) {
                 (form_button(&form("step").with("step", step.number), label)) " "
             }
-            @if step.state != StepState::Queued && page.may(Call::ResetInstance) {
+            @if step.state != StepState::Queued && step.turn > 0 && page.may(Call::ResetInstance) {
                 (form_button(&form("reset").with("to", step.number), "Reset here…"))
             }
         }

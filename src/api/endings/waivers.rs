@@ -1,0 +1,153 @@
+//! Waives handlers, and says when a handler must not be repaired.
+
+use std::time::Duration;
+
+use durahub_proto::ErrorReason;
+use durahub_proto::wire::OrchestrationStatus;
+use tonic::Status;
+
+use crate::api::model::HubView;
+use crate::api::{Api, read_partition};
+use crate::engine::command::{Feature, Waive};
+use crate::engine::read::{self, GetHead};
+use crate::engine::state::{EndRules, HandlerRef, SkipReason, is_terminal};
+use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
+use crate::partition::state_machine::LocalRows;
+
+/// An instance hears of its handler through a message. A repair looks for this message so often, with this pause.
+const NEWS_POLLS: u32 = 25;
+const NEWS_PAUSE: Duration = Duration::from_millis(20);
+
+/// The result of a waiver.
+pub(crate) struct Waiver {
+    /// Instance id of the handler.
+    pub(crate) handler: String,
+    /// Whether an earlier waiver has done all.
+    pub(crate) was_waived: bool,
+}
+
+impl Api {
+    /// Waives a handler. `id` is that of the handler, or of its instance.
+    pub(crate) async fn waive(&self, hub: &HubView, id: &str) -> Result<Waiver, Status> {
+        self.check_upgraded(Feature::Waivers, "waivers")?;
+        let (handled, known) = self.find_handler(hub, id).await?;
+        let (status, HandlerRef { instance: handler, is_waived, .. }) = (known.status(), known);
+        if !is_terminal(status) {
+            return Err(ErrorReason::InstanceNotEnded.error(format!(
+                "the handler {handler} has not ended; wait for it, or terminate it"
+            )));
+        }
+        if status == OrchestrationStatus::Completed {
+            return Err(ErrorReason::WrongState
+                .error(format!("the handler {handler} has completed, so it needs no waiver")));
+        }
+        let waive = Waive { at: InstanceKey::new(hub.id, &handler), handled: handled.clone() };
+        self.change(hub.id, &handler, Command::Waive(waive), "handler waived").await?;
+        self.await_news_of(hub.id, &handled, &handler).await?;
+        Ok(Waiver { handler, was_waived: is_waived })
+    }
+
+    /// Returns the handler that `id` means, and before it the id of its instance.
+    async fn find_handler(&self, hub: &HubView, id: &str) -> Result<(String, HandlerRef), Status> {
+        let Some(record) = self.record(hub.id, id).await? else {
+            // Version 0.1.1 has deleted handlers without telling their instances. The id of a handler begins with a short id of its instance.
+            let handled = id.rsplit_once(":handler:").map_or(id, |(start, _)| start);
+            let known = self.record(hub.id, handled).await?.and_then(|it| it.handler);
+            let known = known.filter(|it| it.instance == id).ok_or_else(|| hub.no_instance(id))?;
+            return Ok((handled.to_owned(), *known));
+        };
+        match (&record.handler_of, record.handler.as_deref()) {
+            (Some(handled), _) if record.is_handler() => {
+                let InstanceRecord { status, is_waived, .. } = record;
+                let instance = id.to_owned();
+                Ok((handled.clone(), HandlerRef { instance, status, is_waived, ..Default::default() }))
+            }
+            (_, Some(known)) => Ok((id.to_owned(), known.clone())),
+            _ => Err(ErrorReason::WrongState.error(format!(
+                "{id} is no handler, and has started none; the filter due:yes lists the handlers that need a repair or a waiver"
+            ))),
+        }
+    }
+
+    /// Waits a moment until an instance knows that its undoing is no longer due. Returns whether it does.
+    pub(crate) async fn await_news_of(
+        &self,
+        hub: HubId,
+        instance: &str,
+        handler: &str,
+    ) -> Result<bool, Status> {
+        if self.is_due(hub, handler).await? {
+            return Ok(false);
+        }
+        for _ in 0..NEWS_POLLS {
+            let known = self.record(hub, instance).await?.and_then(|it| it.handler);
+            if !known.is_some_and(|it| it.instance == handler && it.is_due()) {
+                return Ok(true);
+            }
+            tokio::time::sleep(NEWS_PAUSE).await;
+        }
+        Ok(false)
+    }
+
+    /// Whether a handler exists, and its undoing is due.
+    pub(crate) async fn is_due(&self, hub: HubId, handler: &str) -> Result<bool, Status> {
+        Ok(self.record(hub, handler).await?.is_some_and(|it| it.is_due(&self.end_rules(hub))))
+    }
+
+    /// Says why an orchestration that belongs to an undoing must not be repaired.
+    ///
+    /// For example, a client has started a new order with the id of the failed one. The old handler could now refund the new order.
+    pub(crate) async fn refusal_of_undoing(
+        &self,
+        hub: HubId,
+        instance: &str,
+        undoes_anyway: bool,
+    ) -> Result<Option<SkipReason>, Status> {
+        let Some((id, handler)) = self.handler_above(hub, instance).await? else { return Ok(None) };
+        let handled = self.record(hub, handler.handler_of.as_deref().unwrap_or_default()).await?;
+        if handler.is_waived || handled.as_ref().is_some_and(|it| it.waived_handlers.contains(&id))
+        {
+            return Ok(Some(SkipReason::Waived));
+        }
+        let is_current = match handled {
+            Some(handled) => handled.handler.is_some_and(|it| it.instance == id),
+            None => handler.hears_of_waiver || !handler.is_terminal(),
+        };
+        let is_outdated = !is_current && self.end_rules(hub).is_undoing(&handler);
+        Ok((is_outdated && !undoes_anyway).then_some(SkipReason::OutdatedHandler))
+    }
+
+    /// Returns the handler to which an orchestration belongs, with its id. This can be the orchestration itself.
+    async fn handler_above(
+        &self,
+        hub: HubId,
+        instance: &str,
+    ) -> Result<Option<(String, InstanceRecord)>, Status> {
+        let mut path = vec![instance.to_owned()];
+        while let Some(id) = path.last().cloned()
+            && let Some(record) = self.record(hub, &id).await?.filter(|it| it.handler_of.is_some())
+        {
+            match record.parent_instance() {
+                None => return Ok(Some((id, record))),
+                // A descendant can have taken the id of its ended ancestor.
+                Some(parent) if path.iter().any(|it| it == parent) => break,
+                Some(parent) => path.push(parent.to_owned()),
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) async fn record(
+        &self,
+        hub: HubId,
+        instance: &str,
+    ) -> Result<Option<InstanceRecord>, Status> {
+        let query = GetHead { at: InstanceKey::new(hub, instance), steps: false };
+        Ok(read_partition(self.0.partitions.of(hub, instance), query).await?.record)
+    }
+
+    /// The rules in this node's copy of the metadata.
+    pub(crate) fn end_rules(&self, hub: HubId) -> EndRules {
+        read::end_rules_of(&LocalRows(&self.0.metadata), hub).unwrap_or_default()
+    }
+}
