@@ -1,6 +1,7 @@
 //! The server retries an activity in a cluster (S23).
 
 use std::collections::BTreeMap;
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -11,12 +12,19 @@ use harness::actions::{complete, create_timer, fail, failure, schedule_task};
 use harness::history::compact;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
-use harness::wait::until_time;
+use harness::wait::{output_time, until_time};
 use harness::{Program, WorkerOptions};
 
 use super::command_sets::wait_for_confirmed_set;
 
 const RULE: [&str; 7] = ["hub", "limit", "default", "--activity", "*", "--retry-for", "1d"];
+
+/// Runs a command for the gateway of the first node.
+fn durahub(cluster: &Cluster, args: &[&str]) -> Output {
+    let mut command = Command::new(harness::binary());
+    command.args(args).args(["--endpoint", &cluster.node(1).addresses.grpc.to_string()]);
+    output_time(CLUSTER_LIMIT, &mut command).expect("the command runs")
+}
 
 #[derive(Default)]
 struct Bank {
@@ -50,7 +58,7 @@ fn payouts(bank: &Arc<Bank>) -> Program {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_payouts_outlast_an_outage_of_a_minute_and_a_kill() {
     let mut cluster = Cluster::start_balanced().await;
-    assert!(cluster.run_command(1, &RULE).status.success());
+    assert!(durahub(&cluster, &RULE).status.success());
     let (client, bank) = (cluster.client(1), Arc::<Bank>::default());
     let _workers =
         [1, 2].map(|id| payouts(&bank).run(&cluster.client(id), WorkerOptions::default()));
@@ -83,7 +91,7 @@ async fn the_rule_waits_for_the_last_node_of_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
-    let refusal = String::from_utf8(cluster.run_command(1, &RULE).stderr).unwrap();
+    let refusal = String::from_utf8(durahub(&cluster, &RULE).stderr).unwrap();
     assert!(refusal.contains("finish the upgrade"), "{refusal}");
     let (client, bank) = (cluster.client(1), Arc::<Bank>::default());
     let options = WorkerOptions::default().serving(&["Payout", "Race"], &["pay"]);
@@ -96,7 +104,7 @@ async fn the_rule_waits_for_the_last_node_of_the_previous_version() {
         until_time(CLUSTER_LIMIT, "the timer fires", has_fired).await;
         for action in ["resend", "complete"] {
             let command = ["instance", "step", &id, "hang", action, "--yes"];
-            assert!(cluster.run_command(1, &command).status.success());
+            assert!(durahub(&cluster, &command).status.success());
         }
         let has_result = async || compact(&client.history(&id).await).contains("TaskCompleted");
         until_time(CLUSTER_LIMIT, "the result arrives", has_result).await;
@@ -109,7 +117,7 @@ async fn the_rule_waits_for_the_last_node_of_the_previous_version() {
     for id in 1..=3 {
         wait_for_confirmed_set(&cluster, id, Feature::ServerRetries.command_set()).await;
     }
-    assert!(cluster.run_command(1, &RULE).status.success());
+    assert!(durahub(&cluster, &RULE).status.success());
     bank.is_down.store(true, Ordering::SeqCst);
     client.start("after", "Payout", "after").await;
     let has_failed = async || bank.refusals.load(Ordering::SeqCst) >= 2;

@@ -169,6 +169,10 @@ fn request_termination(
         return TurnCommit::terminate_without_worker(plan, at.clone(), record, event);
     }
     record.terminating = true;
+    if !read::retried_tasks(plan.view, at, &record).is_empty() {
+        let next = record.next_number;
+        plan.end_retries(at, &mut record, next);
+    }
     // The worker must receive the suspension before the termination. Otherwise the worker would process events that
     // have to wait for the resume (R4.70).
     if let Some(suspension) = record.suspension.as_mut().filter(|suspension| !suspension.recorded) {

@@ -8,11 +8,12 @@
 //! does not say when the code has lost its interest. So the retries end with the generation, with a cancel, and with each timer.
 
 use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
 
 use super::start::hash_seed;
 use crate::command::{CompleteActivity, EndPauses, Feature, WithdrawAttempt};
 use crate::decide::Plan;
-use crate::event::{NO_ID, is_failed_step, is_fired_timer};
+use crate::event::{NO_ID, event_type, is_fired_timer};
 use crate::repair::{History, Rewrite, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
@@ -29,6 +30,8 @@ pub(crate) fn end_pauses(plan: &mut Plan<'_>, command: &EndPauses) -> CommandRes
             && record.accepts(Request::Retry)
         {
             plan.clear_pause(&item, &task);
+            // The operator wants it to run, even if earlier runs hang.
+            plan.emit(Effect::ActivityGivenUp { item: item.clone() });
             let task = TaskRecord { scheduled: plan.stamp.now, ..task };
             plan.open_attempt(item, task, &record);
         }
@@ -119,7 +122,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Ends the retries of the activities with numbers below `next`, because a timer has fired. The caller must write `record`.
+    /// Ends the retries of the activities with numbers below `next`, because of a timer or a termination. The caller must write `record`.
     ///
     /// An activity in its pause gets its last failure now. An attempt that may be running still brings its own result: the code
     /// must not hear of a failure while the charge succeeds.
@@ -167,11 +170,19 @@ pub(crate) fn overtaken_before_repair(past: &History, rewrite: &Rewrite) -> Vec<
 /// The steps that it has begun have the numbers from `first` up to `next`.
 ///
 /// These steps usually answer the timer, like the charge after a wait. But say that one timer limits a whole order, and arrives in
-/// one turn with the result of `reserve`. The code calls `charge`, sees the timer, and calls `release`. Only this last step is
-/// certainly wanted.
+/// one turn with the result of `reserve`. The code calls `charge`, sees the timer, and calls `release`. Any earlier event can have
+/// begun a step in this way, so only the last step is taken as the answer to the timer.
 pub(super) fn overtaken_by_timer(events: &[Bytes], first: u64, next: u64) -> Option<u64> {
     let timer = events.iter().rposition(|it| is_fired_timer(it))?;
-    let follows_progress =
-        events[..timer].iter().any(|it| !is_failed_step(it) && !is_fired_timer(it));
+    let follows_progress = events[..timer].iter().any(can_begin_step);
     Some(if follows_progress { first.max(next.saturating_sub(1)) } else { first })
+}
+
+/// Whether the code of an orchestrator sees an event.
+fn can_begin_step(event: &Bytes) -> bool {
+    use EventType::{ExecutionResumed, ExecutionRewound, ExecutionSuspended};
+    !matches!(
+        event_type(event),
+        Some(ExecutionSuspended(_) | ExecutionResumed(_) | ExecutionRewound(_))
+    )
 }

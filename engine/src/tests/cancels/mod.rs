@@ -4,6 +4,7 @@ mod deadlines;
 mod descendants;
 mod inputs;
 mod once;
+mod races;
 mod replacements;
 mod unawaited;
 mod undoing;

@@ -115,26 +115,6 @@ fn a_cancel_also_drops_an_activity_of_the_turn_that_has_continued_as_new() {
 }
 
 #[test]
-fn a_repair_does_not_bring_back_the_retries_of_an_activity_that_has_lost_a_race() {
-    for has_lost in [false, true] {
-        let mut partition = TestPartition::upgraded();
-        let due = if has_lost { 0 } else { i64::MAX };
-        partition.answer("a", vec![timer(1, due), schedule_activity(2)]);
-        partition.wait(1);
-        partition.answer("a", end(Failed));
-        partition.try_repair(None).unwrap();
-        let charge = partition.begin_activity("a", 2);
-        partition.propose(Command::CompleteActivity(command::CompleteActivity {
-            task: task_id(&charge),
-            failure: Some(Default::default()),
-            retry_for: Some(i64::MAX),
-            ..Default::default()
-        }));
-        assert_eq!(read::task(&partition.rows, &charge.next_attempt()).is_none(), has_lost);
-    }
-}
-
-#[test]
 fn the_undoing_of_an_ancestor_drops_the_activities_of_a_failing_turn() {
     let mut partition = with_handler("n", true);
     partition.answer("a", vec![crate::tests::repairs::partition::child(1, "c")]);
