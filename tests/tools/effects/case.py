@@ -1,6 +1,7 @@
 """Runs one random program under the actions of a random operator. Then the faults end, and everything must finish."""
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -63,10 +64,14 @@ class Case:
     def wait(self, condition, describe):
         """Waits as long as something happens."""
         last, since = None, time.monotonic()
+        polls = itertools.count(1)
         while not (result := condition()):
-            if (state := self.state()) != last:
-                last, since = state, time.monotonic()
-            require(time.monotonic() - since < self.stall_seconds, *describe())
+            # The state and the description cost requests, so most polls leave them out.
+            if next(polls) % 10 == 0:
+                if (state := self.state()) != last:
+                    last, since = state, time.monotonic()
+                if time.monotonic() - since >= self.stall_seconds:
+                    require(False, *describe())
             time.sleep(0.1)
         return result
 
@@ -279,6 +284,8 @@ class Case:
 
     def control_step(self, target):
         steps = [it for it in self.hub.steps(target["instanceId"]) if it["kind"] in ("activity", "timer")]
+        # The activities of earlier executions have turn 0, and their numbers can move before the command arrives.
+        steps = [it for it in steps if not (it.get("isUnawaited") and it["turn"] == 0)]
         steps = [it for it in steps if it["state"] == "open"] or [it for it in steps if it["state"] == "failed"][-1:]
         if not steps:
             return
@@ -294,8 +301,8 @@ class Case:
             body = {"action": action, "executionId": target["executionId"], **({"result": "0"} if action == "complete" else {})}
             self.hub.call("POST", target["instanceId"], f"/steps/{step['number']}/control", body)
 
-        # An action that fails or completes a failed instance is a rewind.
-        if action == "complete" and self.hub.call("GET", target["instanceId"])["status"] == "failed":
+        # Completing a step of a failed instance is a rewind, unless the step is unawaited.
+        if action == "complete" and not step.get("isUnawaited") and self.hub.call("GET", target["instanceId"])["status"] == "failed":
             self.repair(target, {"repeatFailed": True}, control)
         elif action == "complete":
             self.complete_unless_failed(target, control)

@@ -17,7 +17,7 @@ from checker import require
 from hub import Refused
 
 HANDLER = "undo_order"
-RULES = [f"on-{end}:{name}" for end in ("cancel", "failure") for name in ("order", "booking")]
+RULES = [f"on-{end}:{name}" for end in ("cancel", "failure") for name in ("order", "purchase", "booking")]
 # After this time, the operator ends a grace that waits for the work of a killed node.
 PATIENCE_SECONDS = 3
 
@@ -25,8 +25,8 @@ PATIENCE_SECONDS = 3
 Key = namedtuple("Key", "run venue step id")
 
 
-def effects_in(lines):
-    """Returns the steps whose seat or money each run still has. The services ignore a repeated key, and one that was undone."""
+def effective_keys(lines):
+    """Returns the keys whose seat or money is still taken. The services ignore a repeated key, and one that was undone."""
     seen, effective, owners = set(), set(), {}
     for service, *words in (it for it in lines if it[0] != ">"):
         key = Key(*words)
@@ -40,10 +40,20 @@ def effects_in(lines):
             if service == "release":
                 effective.discard(owners.pop(seat, None))
         seen.add(key)
+    return effective
+
+
+def effects_in(lines):
+    """Returns the steps whose seat or money each run still has."""
     steps = defaultdict(list)
-    for key in effective:
+    for key in effective_keys(lines):
         steps[key.run].append(key.step)
     return steps
+
+
+def run_of(handler):
+    end = json.loads(handler["input"])
+    return end["input"].get("run", end["customStatus"])
 
 
 class LedgerCase(Case):
@@ -191,8 +201,7 @@ class LedgerCase(Case):
         for order in self.named("order"):
             whole.update(json.loads(order["output"]) if order["status"] == "completed" else [])
         for handler in self.named(HANDLER):
-            end = json.loads(handler["input"])
-            run = end["input"].get("run", end["customStatus"])
+            end, run = json.loads(handler["input"]), run_of(handler)
             whole.update(end["input"]["whole"])
             ended.add(run)
             if handler["status"] != "completed":

@@ -1,4 +1,4 @@
-"""The worker for ledger.py and scenes.py: `ledger_worker.py FOLDER [ENDPOINT HUB]…`. Its handler and its transfer are those of the manual."""
+"""The worker for the ledger and the scenes: `ledger_worker.py FOLDER [ENDPOINT HUB]…`. Its handler and its transfer are those of the manual."""
 
 import json
 import logging
@@ -22,6 +22,7 @@ RETRIES = task.RetryPolicy(first_retry_interval=timedelta(milliseconds=10), max_
 manual = {}
 for block in re.findall(r"```python\n(.*?)```", (Path(__file__).resolve().parents[3] / "docs/cancel.md").read_text(), re.DOTALL):
     exec(block, manual)
+manual["UNDO"]["fee"] = "refund"
 
 
 def world_of(case):
@@ -46,6 +47,7 @@ def service(name, longest_time):
         if name in world_of(case)["flaky"] and (name, key) not in lost_answers:
             lost_answers.add((name, key))
             raise ConnectionError(f"{name} has not answered")
+        return [key]
 
     activity.__name__ = name
     return activity
@@ -58,24 +60,37 @@ def check(_, step):
         raise RuntimeError("declined")
 
 
+def admit(_, case):
+    while "admit" in world_of(case)["hanging"]:
+        time.sleep(0.05)
+
+
 def run_steps(ctx, data):
+    """Returns the keys of the seats and the charges on which the code relies."""
+
+    def new_key(step):
+        return " ".join([data["case"], data["run"], data["venue"], step["name"], ctx.new_uuid()])
+
     def begin(step):
         kind = step["kind"]
         if kind in ("booking", "payment"):
             return ctx.call_sub_orchestrator(kind, input={**data, **step}, retry_policy=RETRIES if kind == "booking" else None)
         if kind == "timer":
             return ctx.create_timer(timedelta(milliseconds=200))
-        key = " ".join([data["case"], data["run"], data["venue"], step["name"], ctx.new_uuid()])
-        return ctx.call_activity(kind, input={**step, "case": data["case"], "key": key, "text": "x" * step.get("size", 0)})
+        return ctx.call_activity(kind, input={**step, "case": data["case"], "key": new_key(step), "text": "x" * step.get("size", 0)})
 
     ctx.set_custom_status(data["run"])
+    keys = []
     for steps in data["stages"]:
         # Unlike `when_all`, this fails while other steps still run.
         pending = [begin(step) for step in steps]
         while pending:
             first = yield task.when_any(pending)
             pending.remove(first)
-            first.get_result()
+            if first.is_failed and "fee" in data:
+                ctx.call_activity("fee", input={"key": new_key(data)})
+            keys += first.get_result() or []
+    return keys
 
 
 def order(ctx, data):
@@ -87,12 +102,26 @@ def order(ctx, data):
     return whole
 
 
+def purchase(ctx, data):
+    """A reset keeps the key of the step at which it continues, so the first step has none."""
+    run = ctx.new_uuid()[:8]
+    yield ctx.call_activity("admit", input=data["case"])
+    return {"run": run, "keys": (yield from run_steps(ctx, {**data, "run": run}))}
+
+
+def undo_order(ctx, end):
+    """A bad deploy fails the handler before its first step."""
+    if not ctx.is_replaying and "handler" in world_of(end["input"]["case"])["broken"]:
+        raise RuntimeError("a bad deploy")
+    yield from manual["undo_order"](ctx, end)
+
+
 def booking(ctx, data):
-    yield from run_steps(ctx, data)
+    return (yield from run_steps(ctx, data))
 
 
 def payment(ctx, data):
-    yield from run_steps(ctx, data)
+    return (yield from run_steps(ctx, data))
 
 
 def payout(ctx, case):
@@ -138,12 +167,12 @@ def audit(ctx, request):
 
 
 logging.disable(logging.CRITICAL)
-services = [service("reserve", 0.05), service("charge", 0.15), service("release", 0.25), service("refund", 0.05)]
+services = [service("reserve", 0.05), service("charge", 0.15), service("release", 0.25), service("refund", 0.05), service("fee", 0)]
 for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
     worker = DurableTaskSchedulerWorker(host_address=endpoint, taskhub=hub, token_credential=None, secure_channel=False)
-    for function in [order, booking, payment, payout, inbox, audit, manual["undo_order"], manual["transfer"]]:
+    for function in [order, purchase, booking, payment, payout, inbox, audit, undo_order, manual["transfer"]]:
         worker.add_orchestrator(function)
-    for function in [*services, check, screen]:
+    for function in [*services, check, admit, screen]:
         worker.add_activity(function)
     worker.add_entity(account)
     worker.start()

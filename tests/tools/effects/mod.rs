@@ -105,7 +105,7 @@ async fn cancels_provider() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ledger() {
-    run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..48).await;
+    run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..80).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 
 Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
 In each third case, the server retries activities. This needs a worker that gives each call a key, and says so in its first line.
+EFFECT_CASES_AT_ONCE sets how many cases run at the same time. EFFECT_OLD_SERVER=1 leaves out what version 0.1.1 lacks.
 """
 
 import os
@@ -21,11 +22,13 @@ from case import Case
 from checker import Violation
 from hub import Hub, HubWithKills
 from ledger import LedgerCase
+from ledger_repairs import IS_OLD_SERVER, RepairCase
 from scenes import Scene
 
 # Each case has a task hub of its own, because it changes settings and limits.
-CASES_AT_ONCE = 8
-KINDS = {"repairs": Case, "cancels": CancelCase, "ledger": LedgerCase, "scenes": Scene}
+CASES_AT_ONCE = int(os.environ.get("EFFECT_CASES_AT_ONCE", "8"))
+# The seeds take turns among the classes of a kind.
+KINDS = {"repairs": [Case], "cancels": [CancelCase], "ledger": [LedgerCase, RepairCase], "scenes": [Scene]}
 
 
 def copy_lines(output, folder):
@@ -39,7 +42,7 @@ def copy_lines(output, folder):
 def main():
     separator = sys.argv.index("--")
     kind, with_kills, _ = sys.argv[1].partition("-with-kills")
-    new_case, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
+    classes, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
     seeds = range(*map(int, sys.argv[2].split("..")))
     nodes = [it.split(",") for it in sys.argv[3:separator]]
     hubs, arguments = queue.Queue(), []
@@ -52,7 +55,8 @@ def main():
 
     def run_case(seed):
         hub = hubs.get()
-        case = new_case(seed, hub, folder, has_retries=seed % 3 == 0 and "with keys" in greeting)
+        has_retries = seed % 3 == 0 and "with keys" in greeting and not IS_OLD_SERVER
+        case = classes[seed % len(classes)](seed, hub, folder, has_retries)
         try:
             case.run()
             actions.update(words[1] for words in case.lines() if words[0] == ">")
