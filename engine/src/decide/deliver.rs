@@ -118,6 +118,9 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         }
         Some(MessageBody::HandlerMayRun(())) => repaired_handlers::receive_consent(plan, &at),
         Some(MessageBody::HandlerWaived(handled)) => waivers::receive_waiver(plan, &at, &handled),
+        Some(MessageBody::HandlerOutdated(handled)) => {
+            waivers::receive_replacement(plan, &at, &handled)
+        }
         None => {}
     }
 }

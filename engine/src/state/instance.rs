@@ -271,6 +271,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(int32, repeated, tag = "120")]
     pub overtaken_tasks: Vec<i32>,
+    /// Only for a handler: whether a new start has taken the id of its instance, while its undoing was due.
+    #[doc(hidden)]
+    #[prost(bool, tag = "121")]
+    pub is_outdated: bool,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -32,7 +32,7 @@ pub struct MessageRecord {
     /// dropped.
     #[prost(
         oneof = "MessageBody",
-        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37"
+        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
@@ -112,6 +112,10 @@ pub enum MessageBody {
     #[doc(hidden)]
     #[prost(string, tag = "37")]
     HandlerWaived(String),
+    /// A new start has replaced the instance with this id, whose handler is still due.
+    #[doc(hidden)]
+    #[prost(string, tag = "38")]
+    HandlerOutdated(String),
 }
 
 /// Starts an orchestration.

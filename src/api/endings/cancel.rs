@@ -121,10 +121,15 @@ impl HubView {
     /// Returns a warning if a cancel of orchestrations with this name starts no handler.
     pub(crate) fn missing_handler(&self, name: &str, may_have_children: bool) -> Option<String> {
         let rules = self.end_rules();
-        let others_have_one = rules.on_cancel.values().any(|it| it != EndRules::OFF);
-        let result = match may_have_children && others_have_one {
-            true => "only the handlers of its descendants can undo steps",
-            false => "nothing is undone",
+        let others = rules.on_cancel.iter().filter(|(_, it)| *it != EndRules::OFF);
+        let others: Vec<_> =
+            others.map(|(name, handler)| format!("{handler} for {name}")).collect();
+        let result = match may_have_children && !others.is_empty() {
+            true => format!(
+                "only the handlers of its descendants can undo steps ({})",
+                excerpt(&others.join(", "))
+            ),
+            false => "nothing is undone".to_owned(),
         };
         rules.handler_for(name, true).is_none().then(|| {
             format!(

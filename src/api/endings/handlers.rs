@@ -6,7 +6,7 @@ use tonic::Status;
 
 use crate::api::model::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
 use crate::engine::command::Feature;
-use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule, Request};
+use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule, Phase, Request};
 use crate::input::choice::most_similar;
 use crate::input::words::exactly;
 use crate::partition::state_machine::VersionGate as _;
@@ -49,6 +49,14 @@ impl HubView {
         let Some(mut record) = record.filter(|it| it.accepts(Request::Terminate)) else {
             return Ok(None);
         };
+        if action == Action::Terminate
+            && record.phase() == Phase::Stopping
+            && record.is_being_terminated()
+        {
+            let text = "the instance is already terminated, and waits for its running steps before its undoing; a cancel with \
+                        --grace 0s ends this wait";
+            return Ok(Some(text.to_owned()));
+        }
         if action == Action::Cancel {
             record.cancel.get_or_insert_default();
         }

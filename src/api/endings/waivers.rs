@@ -103,38 +103,54 @@ impl Api {
         instance: &str,
         undoes_anyway: bool,
     ) -> Result<Option<SkipReason>, Status> {
-        let Some((id, handler)) = self.handler_above(hub, instance).await? else { return Ok(None) };
+        let mut line = self.line_of_ancestors(hub, instance).await?;
+        let Some((id, handler)) = line.pop().filter(|(_, it)| it.handler_of.is_some()) else {
+            return Ok(None);
+        };
         let handled = self.record(hub, handler.handler_of.as_deref().unwrap_or_default()).await?;
         if handler.is_waived || handled.as_ref().is_some_and(|it| it.waived_handlers.contains(&id))
         {
             return Ok(Some(SkipReason::Waived));
         }
         let is_current = match handled {
+            // The handler above this orchestration was purged.
+            _ if !handler.is_handler() => false,
             Some(handled) => handled.handler.is_some_and(|it| it.instance == id),
-            None => handler.hears_of_waiver || !handler.is_terminal(),
+            None => !handler.is_outdated && (handler.hears_of_waiver || !handler.is_terminal()),
         };
         let is_outdated = !is_current && self.end_rules(hub).is_undoing(&handler);
         Ok((is_outdated && !undoes_anyway).then_some(SkipReason::OutdatedHandler))
     }
 
-    /// Returns the handler to which an orchestration belongs, with its id. This can be the orchestration itself.
-    async fn handler_above(
+    /// Returns an ancestor whose undoing is due. Its handler would also undo what a repair of this descendant does.
+    pub(crate) async fn due_ancestor(
         &self,
         hub: HubId,
         instance: &str,
-    ) -> Result<Option<(String, InstanceRecord)>, Status> {
-        let mut path = vec![instance.to_owned()];
-        while let Some(id) = path.last().cloned()
-            && let Some(record) = self.record(hub, &id).await?.filter(|it| it.handler_of.is_some())
+    ) -> Result<Option<String>, Status> {
+        let mut ancestors = self.line_of_ancestors(hub, instance).await?.into_iter().skip(1);
+        Ok(ancestors
+            .find(|(_, it)| it.handler.as_ref().is_some_and(|it| it.is_due()))
+            .map(|(id, _)| id))
+    }
+
+    /// Returns an orchestration and then its ancestors, as far as they exist.
+    async fn line_of_ancestors(
+        &self,
+        hub: HubId,
+        instance: &str,
+    ) -> Result<Vec<(String, InstanceRecord)>, Status> {
+        let (mut line, mut next) =
+            (Vec::<(String, InstanceRecord)>::new(), Some(instance.to_owned()));
+        while let Some(id) = next.filter(|id| line.iter().all(|(known, _)| known != id))
+            && let Some(record) = self.record(hub, &id).await?
+            // A later start can have taken the id of the parent.
+            && line.last().is_none_or(|(_, child)| record.created <= child.created)
         {
-            match record.parent_instance() {
-                None => return Ok(Some((id, record))),
-                // A descendant can have taken the id of its ended ancestor.
-                Some(parent) if path.iter().any(|it| it == parent) => break,
-                Some(parent) => path.push(parent.to_owned()),
-            }
+            next = record.parent_instance().map(str::to_owned);
+            line.push((id, record));
         }
-        Ok(None)
+        Ok(line)
     }
 
     pub(crate) async fn record(

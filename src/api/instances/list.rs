@@ -13,6 +13,7 @@ use crate::api::model::HubView;
 use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use crate::api::{Api, read_partition};
 use crate::clock;
+use crate::engine::command::Feature;
 use crate::engine::read::{
     GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
 };
@@ -73,6 +74,11 @@ impl From<ListRow> for own::Instance {
 }
 
 impl Api {
+    /// Refuses a condition that an older node would ignore.
+    pub(crate) fn check_filter_support(&self, list: &ListFilter) -> Result<(), Status> {
+        list.is_due.map_or(Ok(()), |_| self.check_upgraded(Feature::Waivers, "filters with due:"))
+    }
+
     /// Returns a page of orchestrations with their states.
     pub(crate) async fn query(
         &self,
@@ -117,6 +123,7 @@ impl Api {
         let filter = request.filter.unwrap_or_default();
         let list = conditions_in_fields(hub, &filter)?;
         let list = filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
+        self.check_filter_support(&list)?;
         let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };

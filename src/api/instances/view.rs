@@ -19,7 +19,6 @@ use super::waiting_reasons::time_in_text;
 use crate::api::model::{Ending, HubView, StepKind, Time, excerpt};
 use crate::api::pages::{Page, PageToken};
 use crate::api::read_partition;
-use crate::engine::command::Feature;
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
 use crate::engine::{InstanceKey, ListCursor};
 use crate::input::choice::deserialize_by_name;
@@ -277,9 +276,7 @@ impl HubView {
     pub(crate) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
         let list =
             filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)?;
-        if list.is_due.is_some() {
-            self.api.check_upgraded(Feature::Waivers, "filters with due:")?;
-        }
+        self.api.check_filter_support(&list)?;
         // The matches of a search would reveal these texts.
         for (field, word) in
             [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]

@@ -115,12 +115,12 @@ pub(crate) fn refusal(
             let handler = preview.undone.clone().unwrap_or_default().instance;
             format!(
                 "{subject} is not undone, because its handler {handler} has not completed, so a step could take effect twice; \
-                 repair the handler, or waive it if a person has settled the matter; see: {}",
+                 repair the handler, or waive it if a person has settled the matter (the id {instance} works for that too); see: {}",
                 instance_command("get", &handler, &format!("--task-hub {hub}"))
             )
         }
         SkipReason::Waived => {
-            "its undoing was waived, by a person or by a rewind of its instance, so nothing may be undone".to_owned()
+            "its undoing was waived, by a person or by a rewind of its instance, so nothing may be undone; if due:yes still lists its handler, waive that".to_owned()
         }
         SkipReason::CopyOfHandler => {
             "it belongs to an undoing, and its instance would not hear of a copy; restart it with its own id".to_owned()
@@ -131,8 +131,8 @@ pub(crate) fn refusal(
                 .to_owned()
         }
         SkipReason::RunsOnce => format!(
-            "{subject} has the rule once, so it must not start from its beginning; rewind or reset {instance} itself, or purge \
-             it if it should run once more"
+            "it would start {instance} from its beginning, but that name has the rule once; only if its steps should run a second \
+             time, reset or purge {instance} itself"
         ),
         SkipReason::Terminated => format!(
             "{subject} was terminated, although its status is Failed; only a reset continues it"

@@ -163,6 +163,7 @@ impl Api {
             return Box::pin(self.ask_family(query, options)).await;
         }
         let query = GetRepair { has_obstacles: true, ..query };
+        let repeats_steps = query.is_restart || query.step.is_some();
         let mut checked = Box::pin(self.ask_family(query.clone(), options.clone())).await?;
         // A program may repair an order as soon as it has seen the end of its handler, before the order has.
         if let (Some(refusal), Some(undone)) = (&checked.preview.refusal, &checked.preview.undone)
@@ -179,6 +180,13 @@ impl Api {
                 preview.refusal = refuse(child, SkipReason::DueUndoing);
                 preview.undone = Some(UndoneBy { instance: handler, ..Default::default() });
             }
+        }
+        if preview.refusal.is_none()
+            && repeats_steps
+            && let Some(ancestor) = self.due_ancestor(hub, &instance).await?
+        {
+            preview.refusal = refuse(instance.clone(), SkipReason::UndoneAncestor);
+            preview.undone = Some(UndoneBy { instance: ancestor, ..Default::default() });
         }
         if preview.refusal.is_none()
             && let Some(reason) = self.refusal_of_undoing(hub, &instance, undoes_anyway).await?

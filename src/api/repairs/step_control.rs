@@ -144,6 +144,10 @@ impl HubView {
         if steps.iter().any(|it| it.name == wanted.name) {
             steps.retain(|it| it.name == wanted.name);
         }
+        // A name means the step of the current execution, if an earlier one has left the same activity.
+        if steps.iter().any(|it| !it.is_unawaited) {
+            steps.retain(|it| !it.is_unawaited);
+        }
         let kind = if action == StepAction::Fire { "timer" } else { "activity" };
         let problem = match steps[..] {
             [step] if step.is_unawaited && step.kind == action.kind() => return Ok(step),

@@ -84,5 +84,8 @@ async fn a_repetition_with_its_key_still_succeeds() {
     assert!(start("k").await < 300);
     answer(&mut worker, "a", vec![complete(1, "paid")]).await;
     assert!(start("k").await < 300);
+    let again = json!({ "name": "Payout", "replace": ["completed"] });
+    let again = Request::new("PUT /orchestrations/a", again);
+    again.send(server.addresses.http).await.is_problem(409, "rule once");
     assert_eq!(client.output("a").await, "paid");
 }

@@ -147,6 +147,10 @@ async fn after_a_new_start_of_the_id_only_an_option_repairs_the_old_handler() {
     client.start("a", "Order", "").await;
     let handler = leave_due(&server, &mut worker, "a").await;
     order(&server, &mut worker, "a", &[]).await;
+    line(&server, &format!("instance rewind {handler}")).await.code(4).says("--undo-anyway");
+    client.raise("a", "go", "").await;
+    answer(&mut worker, "a", vec![complete(1, "")]).await;
+    line(&server, "instance purge a").await.code(0);
 
     assert_eq!(due_handlers(&server).await, [&*handler]);
     for repair in ["rewind", "restart"] {
@@ -156,6 +160,40 @@ async fn after_a_new_start_of_the_id_only_an_option_repairs_the_old_handler() {
     assert!(page(&server, &format!("rewind?id={handler}")).await.contains("Undo anyway"));
     line(&server, &format!("instance rewind {handler} --undo-anyway")).await.code(0);
     worker.next_turn_of(&handler).await;
+}
+
+#[tokio::test]
+async fn after_a_mere_purge_of_its_order_a_handler_needs_no_option() {
+    let server = with_rule("--undoes").await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("a", "Order", "").await;
+    let handler = leave_due(&server, &mut worker, "a").await;
+    line(&server, "instance purge a").await.code(0);
+    line(&server, &format!("instance rewind {handler}")).await.code(0);
+    worker.next_turn_of(&handler).await;
+}
+
+#[tokio::test]
+async fn the_children_of_an_order_and_of_its_handler_follow_the_undoing() {
+    let server = with_rule("--undoes").await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("a", "Order", "").await;
+    answer(&mut worker, "a", vec![start_child(1, "charge", "Charge", "")]).await;
+    answer(&mut worker, "charge", vec![complete(1, "")]).await;
+    answer(&mut worker, "a", vec![fail(2, failure("KeyError", ""))]).await;
+    let handler = handler_of(&server, "a").await;
+    answer(&mut worker, &handler, vec![start_child(1, "refund", "Refund", "")]).await;
+    for id in ["refund", &handler] {
+        answer(&mut worker, id, vec![fail(2, failure("KeyError", ""))]).await;
+    }
+    client.wait("a").await;
+    line(&server, "instance restart charge").await.code(4).says("its ancestor a");
+
+    line(&server, "instance waive a").await.code(0);
+    line(&server, "instance rewind refund").await.code(4).says("waived");
+    line(&server, &format!("instance purge {handler}")).await.code(0);
+    line(&server, "instance rewind refund").await.code(4).says("--undo-anyway");
+    line(&server, "instance restart charge").await.code(0);
 }
 
 #[tokio::test]

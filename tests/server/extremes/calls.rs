@@ -17,9 +17,10 @@ use harness::{Client, TestServer};
 const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
-/// others need JSON, TOML, or the name of an existing step, job or setting.
-const ALWAYS_REFUSED: [&str; 14] = [
+/// others need JSON, TOML, or the name of an existing step, handler, job or setting.
+const ALWAYS_REFUSED: [&str; 15] = [
     "TaskHubSidecarService.RewindInstance",
+    "durahub.v1.HandlerService.WaiveHandler",
     "durahub.v1.InstanceControlService.PreviewStep",
     "durahub.v1.InstanceService.ControlStep",
     "durahub.v1.InstanceService.ResetInstance",

@@ -216,6 +216,7 @@ impl Filler<'_> {
             | "continuationtoken"
             | "lastinstancekey"
             | "after"
+            | "retryexcept"
             | "page"
             | "prefix"
             | "instanceidprefix"

@@ -183,7 +183,11 @@ impl Plan<'_> {
     /// A terminated order stays running during its undoing, which invites a second termination. That one must not end the grace, or
     /// the refund would come before the running charge.
     pub(crate) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
-        let is_repeated = record.is_being_terminated() && self.has(Feature::Waivers);
+        // A job that finds the order by its id also finds its children, whose steps the same undoing awaits.
+        let awaits_ancestor = !record.undone_with.is_empty()
+            && record.requested_cancel().is_some_and(|it| it.request.follows_failure);
+        let is_repeated =
+            (record.is_being_terminated() || awaits_ancestor) && self.has(Feature::Waivers);
         match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
             Some(cancel) => {
                 cancel.open_children = 0;

@@ -161,7 +161,9 @@ impl Plan<'_> {
                 }
             }
             // These have reported their end before.
-            Ending::Replacement | Ending::RepeatedChild | Ending::NextRun => {}
+            Ending::Replacement | Ending::RepeatedChild | Ending::NextRun => {
+                self.outdate_handler(at, record)
+            }
             Ending::Repair => {
                 self.report_handler_status(at, record, OrchestrationStatus::Running);
                 if let Some(handler) = record.due_handler() {
@@ -217,6 +219,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         ancestors,
         has_begun_step,
         is_waived,
+        is_outdated,
         starts_no_handler,
         receipts,
         earlier_children,
@@ -325,6 +328,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         ancestors,
         has_begun_step,
         is_waived,
+        is_outdated,
         starts_no_handler,
         receipts,
         earlier_children,

@@ -43,6 +43,14 @@ pub(crate) fn receive_waiver(plan: &mut Plan<'_>, at: &InstanceKey, handled: &st
     }
 }
 
+/// Marks a handler of the instance `handled` as outdated. The new run can be deleted long before the handler.
+pub(crate) fn receive_replacement(plan: &mut Plan<'_>, at: &InstanceKey, handled: &str) {
+    if let Some(record) = handler(plan, at, handled) {
+        let record = Box::new(InstanceRecord { is_outdated: true, ..record });
+        plan.push(Event::InstanceWritten { at: at.clone(), record });
+    }
+}
+
 fn handler(plan: &Plan<'_>, at: &InstanceKey, handled: &str) -> Option<InstanceRecord> {
     let record = read::head(plan.view, at)?;
     (record.is_handler() && record.handler_of.as_deref() == Some(handled)).then_some(record)
@@ -53,6 +61,13 @@ impl Plan<'_> {
     pub(crate) fn waive_handler(&mut self, at: &InstanceKey, handler: &str) {
         if self.has(Feature::Waivers) {
             self.send(at.hub, handler, MessageBody::HandlerWaived(at.instance.clone()));
+        }
+    }
+
+    /// Tells a handler that is due that a new start takes the id of its instance.
+    pub(crate) fn outdate_handler(&mut self, at: &InstanceKey, replaced: &InstanceRecord) {
+        if let Some(handler) = replaced.due_handler().filter(|_| self.has(Feature::Waivers)) {
+            self.send(at.hub, handler, MessageBody::HandlerOutdated(at.instance.clone()));
         }
     }
 

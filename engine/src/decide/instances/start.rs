@@ -46,7 +46,7 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
         ReuseDecision::Create if !runs_once => {}
-        _ if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
+        ReuseDecision::Reject if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
         _ if runs_once => return Err(Rejection::RunsOnce { instance: at.instance }),
         _ => return Err(Rejection::AlreadyExists { instance: at.instance }),
     }
@@ -209,9 +209,10 @@ pub(crate) fn create(
         plan.end_generation(at, old.clone(), &Ending::Replacement);
     }
     let mut record = new_record(plan, at, request, parent);
-    if let Some(old) = existing.filter(|it| it.is_handler() && plan.is_undoing(at, it)) {
-        // They mark the handler as one that undoes.
+    if let Some(old) = existing.filter(|it| plan.is_undoing(at, it)) {
+        // The ancestors mark it as a part of an undoing. A child leaves its handler, so no waiver would reach it.
         record.ancestors.clone_from(&old.ancestors);
+        record.is_outdated = old.is_outdated || !old.is_handler();
     }
     plan.ask_handled_instance(at, &mut record);
     plan.write(at, record);

@@ -175,3 +175,17 @@ fn a_repeated_termination_waits_for_the_running_step_and_its_option_counts() {
         assert_eq!(partition.settled("a").handler.is_none(), no_handler);
     }
 }
+
+#[test]
+fn a_termination_of_a_child_does_not_end_the_wait_of_its_terminated_parent() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", vec![child(1, "c")]);
+    let charge = partition.begin_activity("c", 1);
+    partition.propose(terminate("a", None, false));
+    partition.answer("a", end(Terminated));
+    partition.propose(terminate("c", None, false));
+    partition.wait(1);
+    assert_eq!(partition.settled("a").handler, None);
+    partition.complete_activity(&charge, "");
+    assert!(partition.settled("a").handler.is_some());
+}

@@ -43,7 +43,7 @@ fn every_orchestration_ends_in_the_right_order() {
         ("retry", 100),
         ("waiver", 10),
     ];
-    run_cases("DURAHUB_ENDINGS_SEED", 400, &required, |seed| {
+    run_cases("DURAHUB_ENDINGS_SEED", 450, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));
         simulation.run();
         simulation.counts

@@ -19,7 +19,7 @@ use crate::tests::builders::{
 impl EndingSimulation {
     pub(super) fn act_as_operator(&mut self) {
         if self.has(Feature::Waivers) && self.random.one_in(6) {
-            return self.waive_a_handler();
+            self.waive_a_handler();
         }
         let instance = self.random_instance();
         let command = self.random_request(&instance);

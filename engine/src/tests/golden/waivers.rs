@@ -22,6 +22,11 @@ pub(super) fn records() -> Vec<Entry> {
             InstanceRecord { is_waived: true, hears_of_waiver: true, ..Default::default() },
             &["b00701 b80701"],
         ),
+        record(InstanceRecord { is_outdated: true, ..Default::default() }, &["c80701"]),
+        record(
+            MessageRecord { body: text().map(MessageBody::HandlerOutdated), ..Default::default() },
+            &["b2020161"],
+        ),
         record(HandlerRef { is_waived: true, ..Default::default() }, &["2801"]),
         record(
             MessageRecord { body: text().map(MessageBody::HandlerWaived), ..Default::default() },

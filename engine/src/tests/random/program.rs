@@ -170,6 +170,12 @@ impl Program {
                 if let Some(instance) = self.instances.get_mut(name) {
                     instance.is_terminating = !instance.has_ended();
                 }
+                let has_ended = self.instances.get(name).is_some_and(|it| it.has_ended());
+                let drops =
+                    self.partition.command_set >= command::Feature::UnawaitedSteps.command_set();
+                for (item, is_open) in &mut self.activities {
+                    *is_open &= !(has_ended && drops && item.at.instance == name);
+                }
                 terminate(name, None, false)
             }
             1 | 2 => suspend(name, None),

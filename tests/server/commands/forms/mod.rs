@@ -44,6 +44,8 @@ async fn server_with_data() -> TestServer {
         worker.fail_activity(&activity, failure("Error", "down")).await;
         answer(&mut worker, id, vec![fail(2, failure("TaskFailedError", "down"))]).await;
     }
+    line(&server, "instance start Undo --id undo --tag durahub.handler-of=gone").await.code(0);
+    answer(&mut worker, "undo", vec![fail(1, failure("KeyError", ""))]).await;
     client.start("order", "Order", "").await;
     let timer = create_timer(2, Duration::from_secs(3600));
     let steps = vec![schedule_task(1, "pack", ""), timer, start_child(3, "child", "C", "")];
