@@ -147,6 +147,18 @@ test("the server retries an activity, and a resend begins its next attempt", asy
   assertHas((await stepsOf(hub, "ship"))[1], { state: "failed", attempts: 10, serverRetries: undefined });
 });
 
+test("a failed handler is due until it is waived", async () => {
+  const hub = await server.hub("waived");
+  await hub.worker();
+  const [input, tags] = [JSON.stringify({ fail: "BookCarrier" }), { "durahub.handler-of": "order" }];
+  await hub.api("PUT", "/orchestrations/undo", { name: "ShipFlow", input, tags });
+  await hub.untilStatus("undo", "failed");
+  assert.deepEqual(idsOf(await search(hub, "due:yes")), ["undo"]);
+  await hub.api("POST", "/orchestrations/undo/waive");
+  assert.deepEqual(idsOf(await search(hub, "due:yes")), []);
+  assertHas((await hub.instance("undo")).ending, { isWaived: true, isDue: false });
+});
+
 test("a count and a download have the instances of the list", async () => {
   const listed = await items(scene, "/orchestrations?q=name:invoice");
   assert.deepEqual(await scene.api("GET", "/count?q=name:invoice"), { count: 3, next: null });
@@ -296,6 +308,7 @@ test("every filter word selects the same instances in the API and on the command
     'message:"DID NOT answer"': ["order-failed", "order-failed:ship"],
     'custom:"IS reserved" status:running': ["order-slow", "order-stuck"],
     "job:99": [],
+    "due:no name:Invoice": invoices,
     "cause:deadline": [],
     "step:ChargeCard*,BookCarrier": ["order-failed:ship", "order-slow", "order-stuck"],
   };

@@ -111,7 +111,7 @@ test("each form requires its role", async () => {
   const forms = [
     ...each(CONTRIBUTE, `start raise suspend resume cancel terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
-      schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill resend`),
+      schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill resend waive`),
     ...each(OPERATE, "drain undrain lead"),
     ...each(ADMINISTER, "settings retention handler limit-set limit-pause limit-resume limit-lift delete-hub"),
   ];
@@ -140,7 +140,7 @@ test("each operation of the REST API requires its role", async () => {
       signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
-      reset_orchestration control_step resend_activities`),
+      reset_orchestration control_step resend_activities waive_handler`),
     ...each(ADMINISTER, "set_retention set_settings put_limit pause_limit resume_limit delete_limit delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
