@@ -4,8 +4,10 @@
 //! finds this name in the list of workers. [`crate::dispatch`] does the work behind these calls.
 //!
 //! - [`requests`]: the stream, and the results of work items;
-//! - [`list`], [`view`]: the connected workers, the waiting work, and the names that nobody accepts.
+//! - [`list`], [`view`]: the connected workers, the waiting work, and the names that nobody accepts;
+//! - [`labels`]: the names of workers for people.
 
+mod labels;
 pub(crate) mod list;
 pub(crate) mod requests;
 pub(crate) mod view;

@@ -15,7 +15,7 @@ use crate::http::dashboard::parts::text::{
 };
 use crate::http::dashboard::parts::{PAGE_ROWS, badge, instance_link, meter, pager, table};
 
-/// Maximum number of rows in the table of names, and of workers in each row.
+/// Maximum number of rows in the table of names, and of different labels of workers in each row.
 const NAMES_MAX: usize = 150;
 const WORKERS_PER_NAME: usize = 4;
 
@@ -50,7 +50,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 (pager(&page, next.as_deref(), ["Previous", "Next"]))
             }
         }
-        section #names { (names(&report.workers)) }
+        section #names .handled { (names(&report.workers)) }
     })
 }
 
@@ -96,7 +96,7 @@ fn refused(links: &Links, report: &HubReport) -> Markup {
                     td { (relative_time(it.last_at)) }
                     td { (instance_link(links, &it.instance_id)) }
                     td {
-                        (name(&it.worker))
+                        span title=(it.worker) { (name(&report.worker_label(&it.worker))) }
                         @if report.workers.iter().all(|worker| worker.name != it.worker) { ", disconnected" }
                     }
                 }
@@ -142,7 +142,7 @@ fn workers(workers: &[Worker]) -> Markup {
         html! {
             @for it in workers.iter().take(PAGE_ROWS) {
                 tr {
-                    td.strong.wrap { (name(&it.name)) @if it.is_silent { " " (badge("warning", "silent")) } }
+                    td.strong.wrap title=(it.name) { (name(&it.label())) @if it.is_silent { " " (badge("warning", "silent")) } }
                     td.id { (it.address) }
                     td title=(it.sdk) { (name(it.sdk.split(' ').next().unwrap_or_default())) }
                     td { (name(&it.identity)) }
@@ -164,14 +164,14 @@ fn workers(workers: &[Worker]) -> Markup {
 
 /// Shows which workers handle each name. Only workers with work item filters tell their names.
 fn names(workers: &[Worker]) -> Markup {
-    let mut names: BTreeMap<(ItemKind, &str), Vec<&str>> = BTreeMap::new();
+    let mut names: BTreeMap<(ItemKind, &str), Vec<&Worker>> = BTreeMap::new();
     for worker in workers {
         for (kind, slots) in &worker.slots {
             slots
                 .names
                 .iter()
                 .flatten()
-                .for_each(|it| names.entry((*kind, it)).or_default().push(&worker.name));
+                .for_each(|it| names.entry((*kind, it)).or_default().push(worker));
         }
     }
     let unfiltered = workers
@@ -189,16 +189,34 @@ fn names(workers: &[Worker]) -> Markup {
         @if !names.is_empty() {
             (table("Names and their workers", &["Name", "Kind", "#Workers", "Handled by"], html! {
                 @for ((kind, handled), workers) in names.iter().take(NAMES_MAX) {
-                    @let shown: Vec<_> = workers.iter().copied().take(WORKERS_PER_NAME).map(name).collect();
                     tr {
                         td { (name(handled)) } td { (kind.name()) } td.number { (workers.len()) }
-                        td.muted { (shown.join(", ")) @if workers.len() > shown.len() { ", …" } }
+                        td.muted.wrap { (handled_by(workers)) }
                     }
                 }
             }))
         }
         (omitted(names.len(), NAMES_MAX))
     }
+}
+
+/// Lists workers. Those with the same label share an entry, such as `Go worker at 10.0.0.5 ×3`.
+fn handled_by(workers: &[&Worker]) -> String {
+    let mut labels: BTreeMap<String, usize> = BTreeMap::new();
+    for worker in workers {
+        *labels.entry(worker.label()).or_default() += 1;
+    }
+    let mut entries = Vec::new();
+    for (label, times) in labels.iter().take(WORKERS_PER_NAME) {
+        entries.push(match *times {
+            1 => name(label),
+            times => format!("{} ×{}", name(label), number(times)),
+        });
+    }
+    if labels.len() > WORKERS_PER_NAME {
+        entries.push("…".to_owned());
+    }
+    entries.join(", ")
 }
 
 fn omitted(total: usize, shown: usize) -> Markup {
