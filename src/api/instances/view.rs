@@ -1,6 +1,6 @@
 //! Orchestrations: search, one instance, and the reasons why an instance waits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use durahub_proto::own::WaitingFor;
@@ -16,13 +16,12 @@ use super::filter;
 use super::list::{ListRow, StateDetail};
 use super::retries::ServerRetries;
 use super::waiting_reasons::time_in_text;
-use crate::api::model::{Ending, HubView, StepKind, Time, excerpt};
+use crate::api::model::{Ending, HubView, Time, excerpt};
 use crate::api::pages::{Page, PageToken};
 use crate::api::read_partition;
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
 use crate::engine::{InstanceKey, ListCursor};
 use crate::input::choice::deserialize_by_name;
-use crate::input::words::exactly;
 
 /// A page that reads more rows belongs to a long search.
 const LONG_SCAN_ROWS: u64 = 2000;
@@ -36,12 +35,6 @@ const BUSY_ITEMS_PER_SECOND: f64 = 1000.0;
 /// On a busy node, a long search without a match pauses this long for each row that it has read. The first
 /// page has no such pause.
 const BUSY_PAUSE_PER_ROW: Duration = Duration::from_micros(200);
-
-/// Number of completed instances whose histories supply the names of events.
-const EXAMPLE_INSTANCES: usize = 3;
-
-/// Maximum number of suggested event names.
-const EVENT_NAMES_MAX: usize = 10;
 
 /// Status of an orchestration.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,6 +122,20 @@ pub(crate) struct Instance {
     /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
     #[serde(skip)]
     pub(crate) sizes: [Option<usize>; 3],
+}
+
+impl Instance {
+    /// The status for people. The protocol has no status for a cancel, so JSON and filters say `terminated` instead of
+    /// `cancelled`.
+    pub(crate) fn status_word(&self) -> &'static str {
+        let cause_in_list = self.end_cause.as_deref().filter(|cause| *cause != "terminated");
+        let has_cancel =
+            cause_in_list.is_some() || self.ending.as_ref().is_some_and(|it| it.cause.is_some());
+        match self.status {
+            InstanceStatus::Terminated if has_cancel => "cancelled",
+            status => status.name(),
+        }
+    }
 }
 
 /// A failed step that waits for its next attempt, or whose next attempt is running.
@@ -357,35 +364,6 @@ impl HubView {
     /// Says why retention keeps an ended orchestration for its parent.
     pub(crate) async fn retention_note(&self, id: &str) -> Option<String> {
         self.api.explain_retention(self.id, id).await.ok()?
-    }
-
-    /// Returns the names of events that an instance, and the last completed instances of its orchestrator, have
-    /// received. The protocol does not say for which event an orchestration waits, so these names are the best guess.
-    pub(crate) async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {
-        let of_others = async {
-            let query = format!("status:completed name:{}", exactly(&instance.name));
-            let list = self.parse_filter(&query, Time::now())?;
-            let page = self.scan(&list, None, EXAMPLE_INSTANCES, StateDetail::NoPayloads).await?;
-            let mut names = Vec::new();
-            for other in &page.entries {
-                names.extend(self.received_events(&other.state.instance_id).await);
-            }
-            Ok((names, Duration::from_millis(5 * page.rows)))
-        };
-        let of_others =
-            self.shared().event_names.get((self.id, instance.name.clone()), of_others).await?;
-        let mut names = self.received_events(&instance.instance_id).await;
-        names.extend(of_others.iter().cloned());
-        Ok(names.into_iter().take(EVENT_NAMES_MAX).collect())
-    }
-
-    async fn received_events(&self, id: &str) -> BTreeSet<String> {
-        let Ok(run) = self.execution(id).await else { return BTreeSet::new() };
-        let events = run.steps().iter().rev().filter(|step| step.kind == StepKind::EventReceived);
-        // An event that no step has followed may have a misspelt name.
-        let last = run.steps().iter().rev().take_while(|it| it.kind == StepKind::EventReceived);
-        let events = events.skip(if run.status.has_ended() { 0 } else { last.count() });
-        events.take(EVENT_NAMES_MAX).map(|step| step.name.clone()).collect()
     }
 
     pub(crate) fn listed_instance(&self, row: ListRow) -> Instance {

@@ -4,6 +4,7 @@
 //! the next read of the same generation needs only the new events.
 
 mod attempts;
+mod event_names;
 mod summary;
 
 use std::collections::HashMap;
@@ -114,9 +115,22 @@ impl Execution {
         &self.at.instance
     }
 
-    /// Beginning of this execution. After a continue-as-new, this time is later than the creation of the instance.
+    /// Beginning of this execution. After a continue-as-new or a start-over, this time is later than the creation of
+    /// the instance.
     pub(crate) fn began_at(&self) -> Time {
         self.summary.began_at
+    }
+
+    /// Whether a repair may have given the instance this history from its first turn on.
+    ///
+    /// A rewind and a reset copy a history that began before the failure. A history that began afterwards comes from a
+    /// start-over, or from a continue-as-new after a repair. The record does not tell these two apart.
+    pub(crate) fn may_have_started_over(&self) -> bool {
+        self.executions.iter().take_while(|it| it.execution_id != self.execution_id).any(|it| {
+            it.status == InstanceStatus::Failed
+                && !it.is_run
+                && it.ended_at.is_some_and(|ended| ended <= self.began_at())
+        })
     }
 
     /// All steps in the order in which they began.

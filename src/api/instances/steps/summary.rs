@@ -38,6 +38,14 @@ pub(crate) enum StepKind {
     Termination,
 }
 
+impl StepKind {
+    /// Whether the orchestrator begins such a step. The other steps come from outside.
+    fn is_request(self) -> bool {
+        use StepKind::{EventReceived, Rewind, Suspension, Termination};
+        !matches!(self, EventReceived | Rewind | Suspension | Termination)
+    }
+}
+
 impl From<repair::StepKind> for StepKind {
     fn from(kind: repair::StepKind) -> StepKind {
         match kind {
@@ -120,6 +128,9 @@ pub(crate) struct Step {
     /// Whether the step has failed because its worker did not know the name.
     #[serde(skip)]
     pub(crate) is_refused: bool,
+    /// Whether this is a received event after which the orchestrator has begun no step, and with which it has not ended.
+    #[serde(skip)]
+    pub(crate) is_unfollowed_event: bool,
     pub(crate) input_bytes: Option<usize>,
     pub(crate) output_bytes: Option<usize>,
     pub(crate) interventions: Vec<Intervention>,
@@ -132,6 +143,12 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// The number by which the error messages of the SDKs name an activity or a child, as in "task #5 failed".
+    pub(crate) fn task_id(&self) -> Option<i32> {
+        let is_task = matches!(self.kind, StepKind::Activity | StepKind::Child);
+        (is_task && self.event_id != NO_EVENT).then_some(self.event_id)
+    }
+
     /// Returns an open step.
     fn new(number: usize, kind: StepKind, name: &str, scheduled_at: Time) -> Step {
         Step {
@@ -155,6 +172,7 @@ impl Step {
             attempts: None,
             server_retries: None,
             is_refused: false,
+            is_unfollowed_event: kind == StepKind::EventReceived,
             input_bytes: None,
             output_bytes: None,
             interventions: Vec::new(),
@@ -213,6 +231,9 @@ impl HistorySummary {
                 let name = repair::StepKind::of(&event).map_or("", |(_, name)| name);
                 let (target, due) = target_and_due_time(&event);
                 let call = hash_of_call(kind.into(), name, payload.as_ref(), target);
+                if StepKind::from(kind).is_request() {
+                    self.mark_events_as_followed(0);
+                }
                 self.outlines.push(StepOutline {
                     kind,
                     event_id,
@@ -261,8 +282,24 @@ impl HistorySummary {
         match event {
             EventType::ExecutionStarted(_) => self.began_at = time,
             EventType::OrchestratorStarted(_) => self.turn += 1,
-            EventType::ExecutionCompleted(_) => self.end(time),
+            EventType::ExecutionCompleted(end) => {
+                if end.orchestration_status() != wire::OrchestrationStatus::Terminated {
+                    self.mark_events_as_followed(self.turn);
+                }
+                self.end(time);
+            }
             _ => {}
+        }
+    }
+
+    /// Notes that the orchestrator has reacted to the events since its last step, as far as they have arrived in
+    /// `first_turn` or later.
+    fn mark_events_as_followed(&mut self, first_turn: u32) {
+        for step in self.steps.iter_mut().rev() {
+            if step.kind.is_request() || step.turn < first_turn {
+                break;
+            }
+            step.is_unfollowed_event = false;
         }
     }
 

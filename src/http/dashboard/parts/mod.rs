@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::links::{Link, Links};
 use super::page::Page;
-use crate::api::model::{InstanceStatus, Time};
+use crate::api::model::{Instance, InstanceStatus, Time};
 use text::{exact_time, sentence, shorten, show_spaces};
 
 /// Number of rows on a page of a list.
@@ -32,6 +32,11 @@ pub(super) fn badge(state: &str, word: &str) -> Markup {
 
 pub(super) fn status_badge(status: InstanceStatus) -> Markup {
     badge(status.name(), status.name())
+}
+
+/// Like [`status_badge`], but a cancelled instance says "cancelled". It also works for the instances of a list.
+pub(super) fn instance_badge(instance: &Instance) -> Markup {
+    badge(instance.status_word(), instance.status_word())
 }
 
 pub(super) fn instance_link(links: &Links, id: &str) -> Markup {
