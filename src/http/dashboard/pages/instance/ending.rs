@@ -10,7 +10,7 @@ use crate::http::dashboard::parts::{instance_link, status_badge};
 pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
     html! {
         @if let Some(time) = ending.cancelled_at {
-            p { "Cancelled " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
+            p { "The cancel began " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
         }
         @if let Some(time) = ending.deadline_at { p { "Its deadline is " (exact_time(time)) "." } }
         @if let (Some(id), Some(status)) = (&ending.handler_instance_id, ending.handler_status) {

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{kind_name, state_class, state_name};
+use super::states::{kind_name, state_class, state_name};
 use crate::api::model::{Execution, HubView, StepDetails, Time, excerpt};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::payload::HIDDEN;

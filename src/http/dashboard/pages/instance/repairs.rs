@@ -2,11 +2,31 @@
 
 use maud::{Markup, html};
 
+use super::children::Children;
 use crate::api::Call;
-use crate::api::model::{Execution, Instance, Step, StepAction, StepKind, StepState};
+use crate::api::model::{
+    Execution, Instance, InstanceStatus, Step, StepAction, StepKind, StepState,
+};
+use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::relative_time;
 use crate::http::dashboard::parts::{form_button, instance_link, status_badge};
+
+/// Whether the page offers "Repair". A completed parent cannot take the failure of a child back, so it gets no such offer.
+pub(super) fn needs_repair(instance: &Instance, children: &Children) -> bool {
+    let has_failed_undoing = instance.ending.as_ref().is_some_and(|it| {
+        it.handler_undoes && it.handler_status == Some(InstanceStatus::Failed) && !it.is_waived
+    });
+    instance.status == InstanceStatus::Failed
+        || has_failed_undoing
+        || (!instance.status.has_ended() && children.have_failure())
+}
+
+/// The form of "Repair". `None` if the user may not repair, or looks at an earlier execution.
+pub(super) fn form_link(page: &Page, id: &str) -> Option<Link> {
+    (page.may(Call::RepairInstance) && !page.query.has("execution"))
+        .then(|| page.links.page("repair").with("id", id))
+}
 
 /// The buttons of a step. `id` is the instance that has the step.
 pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt: bool) -> Markup {
@@ -72,6 +92,12 @@ pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
 pub(super) fn nondeterminism_advice(page: &Page, instance: &Instance, is_held: bool) -> Markup {
     let (id, ending) = (&instance.instance_id, instance.ending.clone().unwrap_or_default());
     let handler = ending.handler_instance_id.as_ref().map(|it| instance_link(&page.links, it));
+    let then_repair = match form_link(page, id) {
+        Some(link) => {
+            html! { ", and then " a href=(link) data-dialog { "repair the instance" } ". " }
+        }
+        None => html! { ", and then repair the instance. " },
+    };
     html! {
         @if is_held {
             p {
@@ -83,10 +109,10 @@ pub(super) fn nondeterminism_advice(page: &Page, instance: &Instance, is_held: b
             p {
                 "The worker's code does not fit the history. Roll the deploy back"
                 @match (handler, ending.is_undone) {
-                    (None, false) => ", and then rewind the instance. ",
+                    (None, false) => (then_repair),
                     (None, true) => ". The instance was undone with its ancestor, so it cannot continue alone. ",
-                    (Some(handler), false) => { ". Rewind the instance only if its handler " (handler) " has undone nothing. " }
-                    (Some(handler), true) => { ". The handler " (handler) " has undone steps, so the instance must begin anew. " }
+                    (Some(handler), false) => { (then_repair) "It continues only if its handler " (handler) " has begun no step. " }
+                    (Some(handler), true) => { (then_repair) "Its handler " (handler) " has undone steps, so it must start over. " }
                 }
                 "Consider " code { "durahub hub set " (page.links.hub) " --on-nondeterminism hold" } ": such instances "
                 "then wait for the rollback."

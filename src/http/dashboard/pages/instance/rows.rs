@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::entries::{Entry, first_shown, group, has_filter, matches_filter};
-use super::{failed_step, state_class, state_name};
+use super::states::{failed_step, state_class, state_name};
 use crate::api::model::{
     Execution, HubView, InstanceStatus, JoinedStep, Step, StepKind, StepState, Time,
 };
@@ -182,6 +182,11 @@ impl Tree<'_> {
 
     async fn add_step(&mut self, owner: &Owner<'_>, step: &Step, depth: usize) {
         let (key, mut row) = (format!("{}.{}", owner.key, step.number), self.row(owner, step));
+        if let Some(worker) = &step.worker
+            && let Ok(report) = self.hub.report().await
+        {
+            row.step.worker = Some(report.worker_label(worker));
+        }
         if step.kind != StepKind::Child {
             return self.push(depth, row);
         }
@@ -206,7 +211,7 @@ impl Tree<'_> {
                 || step.ended_at.is_some_and(|ended| it.created_at <= ended)
         });
         if let Some(child) = &child {
-            row.class = child.status.name();
+            row.class = child.status_word();
         }
         self.push(depth, row);
         if !is_open {

@@ -5,7 +5,8 @@ use tonic::Status;
 
 use super::axis::Axis;
 use super::rows::{self, RowContent, StepRow};
-use super::{entries, kind_name, repairs, state_class, state_name};
+use super::states::{kind_name, state_class, state_name};
+use super::{entries, repairs};
 use crate::api::model::{Execution, HubView, Step, StepKind, StepState, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::attention::retry_text;
@@ -41,16 +42,15 @@ pub(super) async fn show(page: &Page, hub: &HubView, run: &Execution) -> Result<
     let mut busy = Vec::new();
     // The pause between two attempts is idle time.
     let drawn = steps().flat_map(|row| {
-        let steps = if row.parts.is_empty() { std::slice::from_ref(&row.step) } else { &row.parts };
-        steps.iter().map(|step| (step, &row.toggle))
+        if row.parts.is_empty() { std::slice::from_ref(&row.step) } else { row.parts.as_slice() }
     });
-    for (step, toggle) in drawn {
+    for step in drawn {
         let end = step.ended_at.unwrap_or(now);
         let is_work = match step.kind {
             StepKind::Activity | StepKind::EntityCall => {
                 step.started_at.is_some() || step.ended_at.is_some()
             }
-            StepKind::Child => step.ended_at.is_some() && matches!(toggle, Some((false, _))),
+            StepKind::Child => true,
             _ => false,
         };
         // A shortened wait for a worker would look faster than the work itself.
