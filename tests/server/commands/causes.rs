@@ -118,7 +118,8 @@ async fn filters_find_the_step_of_an_outage_and_its_inner_error() {
     );
     assert!(page(&server, "orchestrations").await.contains("Retrying <b>charge</b>"));
     assert!(line(&server, "instance list").await.out.contains("charge    Declined: no credit"));
-    assert!(page(&server, "orchestrations/failed").await.contains("last failed step is number 0"));
+    let failed = page(&server, "orchestrations/failed").await;
+    assert!(failed.contains("last failed step is") && failed.contains("bookHotel ›"), "{failed}");
 }
 
 #[tokio::test]

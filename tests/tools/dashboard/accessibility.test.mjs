@@ -66,6 +66,7 @@ check("an empty list with its open menu", `${LIST}?q=name:None`, clicks("text=Ad
 check("a list with an invalid filter", `${LIST}?q=status:none`, { status: 400 });
 check("a waiting instance", `${LIST}/order-stuck`);
 check("a failed instance with its stack trace", `${LIST}/order-failed`, clicks(".stack summary", ".stack[open]"));
+check("a failed instance with its open menu", `${LIST}/order-failed`, clicks("#head summary", "#head .menu[open]"));
 check("a failed step without payloads", `${LIST}/order-failed?step=4`, { user: "viewer" });
 check("an open group of steps", `${LIST}/gallery?open=.g0:18`);
 check("the history with a selected step", `${LIST}/order-failed?tab=history&step=4`);

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { TEXT, field, fill, submit, testActions } from "./forms.mjs";
-import { MODES, button, link, shows } from "./reading.mjs";
+import { TEXT, field, fill, startUntil, submit, testActions } from "./forms.mjs";
+import { MODES, button, link, moreButton, shows } from "./reading.mjs";
 import { Server, cleanUp, launchBrowser, withPage } from "./support.mjs";
 
 after(cleanUp);
@@ -29,6 +29,27 @@ for (const [mode, options] of MODES) {
         await page.reload();
         await shows(page, "#answer", answer);
       }
+    }));
+}
+
+for (const [mode, options] of MODES) {
+  test(`On a phone, Repair stands out, and the keyboard reaches the other repairs in their menu, ${mode}.`, () =>
+    withPage(browser, { ...options, viewport: { width: 390, height: 844 } }, async (page) => {
+      const hub = await newHub();
+      await hub.worker();
+      await startUntil(hub, "failed", "ship", "ShipFlow", { fail: "BookCarrier" });
+      await page.goto(`${hub.url}/orchestrations/ship`);
+      assert.deepEqual(await page.locator("#main .primary").allInnerTexts(), ["Repair…"]);
+      assert.equal(await link(page, "Rewind…").isVisible(), false);
+      await moreButton(page).press("Enter");
+      for (const label of ["Rewind…", "Reset…", "Restart…"]) {
+        await page.keyboard.press("Tab");
+        assert.equal(await page.innerText(":focus"), label);
+        const { x, width } = await link(page, label).boundingBox();
+        assert.ok(x >= 0 && x + width <= 390, `${label} is at ${x}`);
+      }
+      await page.keyboard.press("Enter");
+      await shows(page, "#action", /^Restart ship/);
     }));
 }
 

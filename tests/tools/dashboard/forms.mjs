@@ -7,12 +7,15 @@ import { execFile } from "node:child_process";
 import path from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { follow, link, shows } from "./reading.mjs";
+import { follow, link, moreButton, shows } from "./reading.mjs";
 import { DURAHUB, WAIT_LIMIT, until, withPage } from "./support.mjs";
 
 /** Text that a shell changes unless the command quotes it. */
 export const TEXT = `it's "$HOME" \`id\` \\ é`;
 const PAYLOAD = JSON.stringify(TEXT.replace(" é", ""));
+
+/** The buttons that the page of an instance has in its menu. */
+const IN_MENU = ["Rewind…", "Reset…", "Restart…"];
 
 const read = (hub, route) => hub.server.request("GET", `/hubs/${hub.name}${route}`);
 const exists = async (hub, id) => (await read(hub, `/orchestrations/${id}`)).status !== 404;
@@ -224,6 +227,7 @@ export function testActions(browser, newHub, way, options, command = undefined) 
     if (command) await prepareCommands(page);
     const act = async (route, label, values = {}, effect = undefined) => {
       await page.goto(hub.url + route);
+      if (IN_MENU.includes(label)) await moreButton(page).click();
       // The line about a failing activity has a link "Pause…" too.
       await link(page.locator("#main"), label).click();
       await fill(page, values);

@@ -8,6 +8,8 @@ export const MODES = [["with JavaScript", {}], ["without JavaScript", { javaScri
 
 export const link = (scope, name) => scope.getByRole("link", { name, exact: true });
 export const button = (scope, name) => scope.getByRole("button", { name, exact: true });
+/** The button that opens the menu with rewind, reset and restart on the page of an instance. */
+export const moreButton = (page) => page.locator("#head .menu > summary");
 export const listedIds = (page) => page.locator("#instances td.instance").allInnerTexts();
 export const rowBox = (page, id) => page.getByLabel(`Select ${id}`, { exact: true });
 
