@@ -232,6 +232,13 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the instances that end in the task hub {{ $labels.hub }} have failed."
           runbook: "docs/alerts.md#durahubinstancesfail"
+      # While the leader of a partition changes, no node reports its schedules.
+      - alert: DurahubScheduleLosesRuns
+        expr: max by (namespace, job, hub) (max_over_time(durahub_schedules_with_gaps[5m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A schedule of the task hub {{ $labels.hub }} has skipped or missed runs."
+          runbook: "docs/alerts.md#durahubschedulelosesruns"
       - alert: DurahubTimersLate
         expr: histogram_quantile(0.99, sum by (namespace, job, le) (rate(durahub_timer_lag_seconds_bucket[5m]))) > 5
         for: 5m

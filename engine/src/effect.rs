@@ -176,6 +176,22 @@ pub enum Effect {
     /// Work has ended. Only the figures of each name use this effect.
     #[doc(hidden)]
     RunsEnded(Box<super::EndedRuns>),
+    /// Planned times of a schedule got no run. Only metrics use this effect.
+    #[doc(hidden)]
+    RunsOmitted {
+        /// Number of the task hub.
+        hub: u32,
+        /// Number of the times at which the previous run had not ended.
+        skipped: u64,
+        /// Number of the times for which the server was too late.
+        missed: u64,
+    },
+    /// A gap of a schedule has become long. Only metrics and the log use this effect.
+    #[doc(hidden)]
+    LongGapBegan {
+        /// The schedule.
+        at: InstanceKey,
+    },
 }
 
 impl Effect {

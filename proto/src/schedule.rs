@@ -1,8 +1,10 @@
-//! Reads the settings of a schedule, and describes them for people.
+//! Reads the settings and the gap of a schedule, and describes them for people.
 
-use crate::own::{Overlap, ScheduleSpec};
+use crate::own::{Overlap, ScheduleGap, ScheduleSpec};
 
 const DEFAULT_CATCH_UP_SECONDS: u32 = 3600;
+/// The gap of a night must still show in the morning. In nanoseconds.
+const GAP_LIFETIME: i64 = 86_400_000_000_000;
 
 impl ScheduleSpec {
     /// How late a run may start, in seconds.
@@ -13,6 +15,25 @@ impl ScheduleSpec {
     /// The name of the time zone.
     pub fn zone_name(&self) -> &str {
         if self.zone.is_empty() { "UTC" } else { &self.zone }
+    }
+}
+
+impl ScheduleGap {
+    /// Whether people must still hear of this gap. `now` is in nanoseconds since the Unix epoch.
+    #[doc(hidden)]
+    pub fn needs_attention(&self, now: i64) -> bool {
+        self.is_open || now.saturating_sub(self.last) < GAP_LIFETIME
+    }
+
+    /// For example, `skipped 2 runs`.
+    #[doc(hidden)]
+    pub fn summary(&self) -> String {
+        let runs = |count: u64| format!("{count} {}", if count == 1 { "run" } else { "runs" });
+        match (self.skipped, self.missed) {
+            (skipped, 0) => format!("skipped {}", runs(skipped)),
+            (0, missed) => format!("missed {}", runs(missed)),
+            (skipped, missed) => format!("skipped {} and missed {missed}", runs(skipped)),
+        }
     }
 }
 

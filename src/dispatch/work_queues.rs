@@ -175,6 +175,7 @@ impl WorkQueues {
             held: 0,
             longest_undoing: 0,
             longest_retry: 0,
+            schedules_with_gaps: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.waiting.count_limited(kind)),
             oldest: WorkKind::ALL
@@ -244,6 +245,8 @@ pub(crate) struct HubLoad {
     pub(crate) longest_undoing: i64,
     /// The longest time for which the server has retried an activity, in nanoseconds.
     pub(crate) longest_retry: i64,
+    /// How many schedules have a long gap that needs attention.
+    pub(crate) schedules_with_gaps: u64,
 }
 
 impl HubLoad {
@@ -251,6 +254,7 @@ impl HubLoad {
     pub(crate) fn has_any(&self) -> bool {
         self.longest_undoing > 0
             || self.longest_retry > 0
+            || self.schedules_with_gaps > 0
             || self.streams > 0
             || self.items != HubLoad::default().items
             || self.limited != [0; WorkKind::COUNT]
@@ -263,6 +267,7 @@ impl HubLoad {
         self.harmful.extend_from_slice(&other.harmful);
         self.overdue += other.overdue;
         self.held += other.held;
+        self.schedules_with_gaps += other.schedules_with_gaps;
         self.longest_undoing = self.longest_undoing.max(other.longest_undoing);
         self.longest_retry = self.longest_retry.max(other.longest_retry);
         for kind in 0..WorkKind::COUNT {

@@ -11,13 +11,35 @@ use crate::engine::state::ScheduleRecord;
 use crate::engine::{Command, InstanceKey, InstanceSizes, calendar, read};
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
-/// Maximum number of schedules that advance at the same time.
+/// Maximum number of schedules that advance, or are read, at the same time.
 const BATCH: usize = 64;
 /// Pause after an error.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Advances schedules until the future is dropped. `changed` is notified when a schedule has changed.
 pub(crate) async fn run(dispatcher: Arc<Dispatcher>, partition: Partition, changed: Arc<Notify>) {
+    tokio::join!(
+        advance_when_due(&dispatcher, &partition, &changed),
+        find_gaps(&dispatcher, &partition),
+    );
+}
+
+/// Tells the metrics of the long gaps that have begun under earlier leaders.
+async fn find_gaps(dispatcher: &Dispatcher, partition: &Partition) {
+    let mut after = None;
+    loop {
+        let schedules = partition
+            .read_stale(|rows| read::schedules_after(&EngineView(rows), after.take(), BATCH));
+        let Some((last, _)) = schedules.last() else { return };
+        after = Some(last.clone());
+        for (at, _) in schedules.into_iter().filter(|(_, record)| record.long_gap.is_some()) {
+            dispatcher.metrics.gaps.add(at);
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+async fn advance_when_due(dispatcher: &Dispatcher, partition: &Partition, changed: &Notify) {
     loop {
         let due = partition.read_stale(|rows| read::next_schedule_due(&EngineView(rows)));
         tokio::select! {
@@ -28,8 +50,7 @@ pub(crate) async fn run(dispatcher: Arc<Dispatcher>, partition: Partition, chang
         dispatcher.wait_until_resumed().await;
         let now = dispatcher.clock.now();
         let due = partition.read_stale(|rows| read::due_schedules(&EngineView(rows), now, BATCH));
-        let steps =
-            due.into_iter().map(|(at, record)| advance(&dispatcher, &partition, at, record));
+        let steps = due.into_iter().map(|(at, record)| advance(dispatcher, partition, at, record));
         if join_all(steps).await.contains(&false) {
             tokio::time::sleep(PAUSE).await;
         }

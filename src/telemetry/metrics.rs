@@ -107,6 +107,10 @@ table! {
         "The longest time since the first failure of an activity that the server still retries, in partitions that this node leads.";
     ACTIVITIES_DROPPED = "durahub_unawaited_activities_dropped_total", Counter, ["hub"],
         "Activities that their orchestration has not awaited, and that were dropped without a result, in partitions that this node leads.";
+    SCHEDULE_RUNS_OMITTED = "durahub_schedule_runs_omitted_total", Counter, ["hub", "reason"],
+        "Planned runs of schedules that did not start, in partitions that this node leads. The reason is skipped or missed.";
+    SCHEDULES_WITH_GAPS = "durahub_schedules_with_gaps", Gauge, ["hub"],
+        "Schedules that have a banner because of skipped or missed runs, in partitions that this node leads.";
     ENTITIES_EXPIRED = "durahub_entities_expired_total", Counter, ["hub"],
         "Idle entities that retention has deleted in partitions that this node leads.";
     KEYS_EVICTED = "durahub_idempotency_keys_evicted_total", Counter, ["hub", "kind"],

@@ -35,7 +35,8 @@ pub fn schedules_after(
     SCHEDULES.with(()).after(after).limit(count).rows(view)
 }
 
-/// Requests one schedule, or a part of the list of schedules. Each schedule of the response has at most one next time.
+/// Requests one schedule, or a part of the list of schedules. Each schedule of the response has at most one next time,
+/// and its last long gap, however old.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GetSchedules {
     /// Number of the task hub.
@@ -79,5 +80,6 @@ fn describe(name: String, record: ScheduleRecord) -> own::Schedule {
         runs: record.runs.into_iter().rev().take(SHOWN_RUNS).collect(),
         waiting: record.waiting.len() as u32,
         omitted: Some(record.omitted),
+        gap: record.long_gap,
     }
 }

@@ -6,8 +6,8 @@ use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
 use super::health::is_paused;
 use crate::api::model::{
-    Backlog, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName, SECOND, Time,
-    UnclaimedName, similar_name,
+    Backlog, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName, SECOND,
+    ScheduleGap, Time, UnclaimedName, similar_name,
 };
 
 /// Work without a worker is a problem after this time. A restart of a worker is usually faster.
@@ -35,6 +35,7 @@ const FAILED_PERCENT: u64 = 10;
 
 /// One outage can affect many names. They must leave room for the other problems.
 const NAMES_MAX: usize = 5;
+const SCHEDULES_MAX: usize = 3;
 
 /// A problem that needs the attention of a user.
 #[derive(Clone, Debug)]
@@ -73,6 +74,10 @@ pub(crate) enum HubProblem {
         failed: u64,
         ended: u64,
     },
+    /// The schedule with this name has skipped or missed runs.
+    Gap(String, ScheduleGap),
+    /// This many further schedules have.
+    MoreGaps(usize),
     OldLock(Lock),
     /// A client has named a task hub that does not exist.
     MissingHub {
@@ -97,6 +102,7 @@ impl HubView {
         problems.extend(Box::pin(self.problem_of_handlers()).await);
         problems.extend(self.problem_of_holds(&report).await);
         problems.extend(work_problems(&report, Time::now()));
+        problems.extend(Box::pin(self.problems_of_schedules()).await);
         problems.extend(self.problems_of_locks().await);
         problems.extend(self.problems_of_missing_hubs(&report, may_see));
         problems
@@ -146,6 +152,16 @@ impl HubView {
         let read = async { Ok((self.counts().await?.held, COUNT_INTERVAL)) };
         let held = *self.shared().held.get(self.id, read).await.ok()?;
         (held > 0).then_some(HubProblem::Held(held))
+    }
+
+    async fn problems_of_schedules(&self) -> Vec<HubProblem> {
+        let gaps = self.schedule_gaps().await.unwrap_or_default();
+        let named = gaps.iter().take(SCHEDULES_MAX).cloned();
+        let mut problems: Vec<_> = named.map(|(name, gap)| HubProblem::Gap(name, gap)).collect();
+        if gaps.len() > SCHEDULES_MAX {
+            problems.push(HubProblem::MoreGaps(gaps.len() - SCHEDULES_MAX));
+        }
+        problems
     }
 
     async fn problems_of_locks(&self) -> Vec<HubProblem> {

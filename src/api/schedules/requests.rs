@@ -128,6 +128,7 @@ impl Api {
         let found = read_partition(self.0.partitions.of(hub, name), query).await?.schedules.pop();
         let mut schedule = found.ok_or_else(|| no_schedule(name))?;
         self.add_next_times(&mut schedule, SHOWN_TIMES);
+        schedule.gap.take_if(|gap| !gap.needs_attention(self.now()));
         Ok(schedule)
     }
 
@@ -168,6 +169,7 @@ impl Api {
                 break;
             }
             self.add_next_times(&mut schedule, 1);
+            schedule.gap.take_if(|gap| !gap.needs_attention(self.now()));
             page.schedules.push(schedule);
         }
         Ok(page)

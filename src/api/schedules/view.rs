@@ -97,6 +97,43 @@ pub(crate) struct ServerSchedule {
     pub(crate) existing: u64,
     /// Sentences for people about times that are probably not meant.
     pub(crate) warnings: Vec<String>,
+    /// Set while a long gap is open, and for a day after its last planned time without a run.
+    pub(crate) gap: Option<ScheduleGap>,
+}
+
+/// Planned times in a row that got no run. A gap is long if it leaves the schedule without a new run for 15 minutes.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ScheduleGap {
+    /// Number of the times at which the previous run had not ended.
+    pub(crate) skipped: u64,
+    /// Number of the times for which the server was too late.
+    pub(crate) missed: u64,
+    /// The first of these planned times.
+    pub(crate) since: Time,
+    /// When the server has last skipped or missed one of them.
+    pub(crate) last_at: Time,
+    /// True until the next run starts, or the schedule has no further time.
+    pub(crate) is_open: bool,
+    /// The run that had not ended. Null if no time was skipped.
+    pub(crate) blocking_instance_id: Option<String>,
+    /// For example, `skipped 2 runs`.
+    #[serde(skip)]
+    pub(crate) summary: String,
+}
+
+impl From<own::ScheduleGap> for ScheduleGap {
+    fn from(gap: own::ScheduleGap) -> ScheduleGap {
+        ScheduleGap {
+            summary: gap.summary(),
+            skipped: gap.skipped,
+            missed: gap.missed,
+            since: Time(gap.since),
+            last_at: Time(gap.last),
+            is_open: gap.is_open,
+            blocking_instance_id: Some(gap.blocking_instance_id).filter(|id| !id.is_empty()),
+        }
+    }
 }
 
 /// When a schedule with certain settings would run.
@@ -227,6 +264,7 @@ impl HubView {
             skipped: omitted.skipped,
             missed: omitted.missed,
             existing: omitted.existing,
+            gap: schedule.gap.map(ScheduleGap::from),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Prints schedules.
 
-use durahub_proto::own::{Schedule, ScheduleSpec};
+use durahub_proto::own::{Schedule, ScheduleGap, ScheduleSpec};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ pub(super) fn print_list(format: Output, schedules: &[Schedule]) -> anyhow::Resu
         let spec = schedule.spec.clone().unwrap_or_default();
         [
             schedule.name.clone(),
-            state(schedule).to_owned(),
+            state_with_gap(schedule),
             times(&spec),
             escape_controls(&spec.orchestration),
             optional_time(schedule.next_times.first().copied()),
@@ -38,6 +38,7 @@ pub(super) fn print_schedule(format: Output, schedule: &Schedule) -> anyhow::Res
     let rows = [
         ("Schedule", Some(schedule.name.clone())),
         ("State", Some(state(schedule).to_owned())),
+        ("Gap", schedule.gap.as_ref().map(gap_text)),
         ("Times", Some(times(&spec))),
         ("First", spec.first.map(utc)),
         ("Last", spec.last.map(utc)),
@@ -80,6 +81,21 @@ fn state(schedule: &Schedule) -> &'static str {
     }
 }
 
+fn state_with_gap(schedule: &Schedule) -> String {
+    match &schedule.gap {
+        Some(gap) => format!("{}, {}", state(schedule), gap.summary()),
+        None => state(schedule).to_owned(),
+    }
+}
+
+fn gap_text(gap: &ScheduleGap) -> String {
+    let reason = match gap.blocking_instance_id.as_str() {
+        "" => "the server was down or late".to_owned(),
+        run => format!("{run} had not ended"),
+    };
+    format!("{} since {}, because {reason}", gap.summary(), utc(gap.since))
+}
+
 fn times(spec: &ScheduleSpec) -> String {
     let crons =
         spec.cron.iter().map(|cron| format!("{} ({})", escape_controls(cron), spec.zone_name()));
@@ -118,6 +134,16 @@ fn to_json(schedule: &Schedule) -> Value {
             "endedAt": run.ended.map(utc),
         })
     });
+    let gap = schedule.gap.as_ref().map(|gap| {
+        json!({
+            "skipped": gap.skipped,
+            "missed": gap.missed,
+            "since": utc(gap.since),
+            "lastAt": utc(gap.last),
+            "isOpen": gap.is_open,
+            "blockingInstanceId": Some(&gap.blocking_instance_id).filter(|id| !id.is_empty()),
+        })
+    });
     json!({
         "name": schedule.name,
         "state": state(schedule),
@@ -140,5 +166,6 @@ fn to_json(schedule: &Schedule) -> Value {
         "skipped": omitted.skipped,
         "missed": omitted.missed,
         "existing": omitted.existing,
+        "gap": gap,
     })
 }

@@ -63,6 +63,19 @@ impl Dispatcher {
                     );
                 }
             }
+            Effect::RunsOmitted { hub, skipped, missed } => {
+                let meter = self.metrics.for_hub(hub);
+                meter.skipped_runs.increment(skipped);
+                meter.missed_runs.increment(missed);
+            }
+            Effect::LongGapBegan { at } => {
+                tracing::warn!(
+                    hub = %self.metrics.hub_name(at.hub),
+                    schedule = at.instance,
+                    "a schedule has skipped or missed runs; see docs/alerts.md#durahubschedulelosesruns"
+                );
+                self.metrics.gaps.add(at);
+            }
             Effect::EntityActionDropped { at, reason } => tracing::warn!(
                 hub = %self.metrics.hub_name(at.hub),
                 instance = at.instance,

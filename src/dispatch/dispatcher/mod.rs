@@ -142,6 +142,11 @@ impl Dispatcher {
                 load.longest_retry = load.longest_retry.max(now.saturating_sub(since));
             }
         }
+        self.metrics.gaps.expire(&self.partitions, &self.terms, now);
+        for (hub, count) in self.metrics.gaps.counts() {
+            self.queues.with_hub(hub, |_| ());
+            loads.entry(hub).or_default().schedules_with_gaps = count;
+        }
         self.metrics.update_gauges(&Vec::from_iter(loads), now);
     }
 
@@ -152,6 +157,7 @@ impl Dispatcher {
             tokio::time::sleep(LOAD_INTERVAL).await;
             self.histories.remove_unused();
             self.metrics.names.lock().expire(self.clock.now());
+            self.metrics.gaps.expire(&self.partitions, &self.terms, self.clock.now());
             for (hub, load) in self.queues.loads().iter().filter(|(_, load)| load.has_any()) {
                 self.metrics.for_hub(*hub).recent.lock().record_load(self.clock.now(), load);
             }

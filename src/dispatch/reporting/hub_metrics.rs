@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::collections::HashMap;
 use crate::dispatch::queue::WorkKind;
 use crate::dispatch::reporting::names::{NameTables, OTHER_NAMES};
+use crate::dispatch::reporting::schedule_gaps::ScheduleGaps;
 use crate::dispatch::reporting::time_series::TimeSeries;
 use crate::dispatch::work_queues::HubLoad;
 use crate::engine::read::excerpt;
@@ -50,6 +51,8 @@ pub(crate) struct HubMeter {
     pub(crate) session_turns: Counter,
     pub(crate) dropped_activities: Counter,
     pub(crate) timeouts: Counter,
+    pub(crate) skipped_runs: Counter,
+    pub(crate) missed_runs: Counter,
     completed: FinishedMeter,
     failed: FinishedMeter,
     terminated: FinishedMeter,
@@ -61,6 +64,7 @@ pub(crate) struct HubMeter {
     held: Gauge,
     longest_undoing: Gauge,
     longest_retry: Gauge,
+    schedules_with_gaps: Gauge,
     /// Metric handles for each kind of work.
     pub(crate) kinds: [KindMeter; WorkKind::COUNT],
     /// Recent measurements, for the dashboard.
@@ -103,6 +107,10 @@ impl HubMeter {
             let hub = hub.clone();
             counter!(names::WORK_ITEMS_RETURNED, "hub" => hub, "kind" => kind, "reason" => reason)
         };
+        let omitted = |reason: &'static str| {
+            let hub = hub.clone();
+            counter!(names::SCHEDULE_RUNS_OMITTED, "hub" => hub, "reason" => reason)
+        };
         let of_kind = |kind: &'static str| KindMeter {
             ready: gauge!(names::READY_ITEMS, "hub" => hub.clone(), "kind" => kind),
             limited: gauge!(names::LIMITED_ITEMS, "hub" => hub.clone(), "kind" => kind),
@@ -134,6 +142,9 @@ impl HubMeter {
             longest_undoing: gauge!(names::LONGEST_UNDOING, "hub" => hub.clone()),
             longest_retry: gauge!(names::LONGEST_RETRY, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
+            skipped_runs: omitted("skipped"),
+            missed_runs: omitted("missed"),
+            schedules_with_gaps: gauge!(names::SCHEDULES_WITH_GAPS, "hub" => hub.clone()),
             completed: ended("completed"),
             failed: ended("failed"),
             terminated: ended("terminated"),
@@ -185,6 +196,7 @@ impl HubMeter {
         self.longest_undoing.set(seconds(load.longest_undoing));
         self.longest_retry.set(seconds(load.longest_retry));
         self.held.set(load.held as f64);
+        self.schedules_with_gaps.set(load.schedules_with_gaps as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];
             meter.ready.set(ready as f64);
@@ -202,6 +214,7 @@ pub(crate) struct HubMetrics {
     name_of: OnceLock<HubNameLookup>,
     series: RwLock<MeterTable>,
     pub(crate) names: Mutex<NameTables>,
+    pub(crate) gaps: ScheduleGaps,
 }
 
 type HubNameLookup = Box<dyn Fn(HubId) -> Option<String> + Send + Sync>;

@@ -156,6 +156,19 @@ def alert_fires_for_one_activity_that_keeps_failing():
     alerts.expect(rules, [alerts.node("engine", 0), alerts.node("engine", 1), series], firing)
 
 
+def alert_fires_for_a_gap_of_a_schedule_and_outlasts_a_new_leader():
+    """The gap is in the first sample of a node that has just started. After an hour, no node reports it for two minutes."""
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    series = []
+    for number, values in [(0, "_x10 1x49 0x120"), (1, "0x61 1x59 0x58")]:
+        labels = f'{{namespace="work", job="engine", instance="engine-{number}", hub="shop"}}'
+        series.append({"series": f"durahub_schedules_with_gaps{labels}", "values": values})
+    by_design = 'durahub_schedule_runs_omitted_total{namespace="work", job="engine", hub="polls", reason="skipped"}'
+    series.append({"series": by_design, "values": "0+10x180"})
+    alert = [("DurahubScheduleLosesRuns", "engine")]
+    alerts.expect(rules, [alerts.node("engine", 0), series], {9: [], 10: alert, 61: alert, 120: alert, 130: []})
+
+
 def alerts_fire_for_a_late_backup_and_for_its_gap():
     rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
     labels = '{namespace="work", job="engine", instance="engine-0"}'
@@ -184,6 +197,7 @@ alerts_fire_for_nodes_that_are_gone()
 alert_fires_before_the_data_outgrows_the_memory()
 alert_fires_for_an_outage_and_not_for_retries()
 alert_fires_for_one_activity_that_keeps_failing()
+alert_fires_for_a_gap_of_a_schedule_and_outlasts_a_new_leader()
 alerts_fire_for_a_late_backup_and_for_its_gap()
 counts = rules(), board()
 print(f"{counts[0]} rules, {counts[1]} expressions of the board: ok")

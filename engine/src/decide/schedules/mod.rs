@@ -3,11 +3,14 @@
 //! A report is planned for two o'clock, and the leader crashes at that moment. One command moves the schedule past the planned
 //! time, and puts the start of the run into the outbox. So each time starts one run, whatever crashes.
 //!
-//! The orchestration reports its end with a message, which can start a waiting run.
+//! The orchestration reports its end with a message, which can start a waiting run. [`gaps`] remembers the times without a run.
+
+mod gaps;
 
 use durahub_proto::own::{InstanceStatus, Overlap, ScheduleRun, ScheduleSpec};
 use durahub_proto::wire::{self, OrchestrationStatus};
 
+use self::gaps::Omission;
 use super::Plan;
 use super::instances::start::hash_seed;
 use crate::command::{
@@ -63,6 +66,7 @@ pub(crate) fn pause_schedule(plan: &mut Plan<'_>, command: PauseSchedule) -> Com
     let mut schedule = Schedule::load(plan, command.at)?;
     if command.is_paused {
         schedule.drop_waiting_runs();
+        schedule.forget_gaps();
     }
     if schedule.record.is_paused != command.is_paused {
         (schedule.record.is_paused, schedule.record.revision) =
@@ -87,6 +91,8 @@ pub(crate) fn replan_schedule(plan: &mut Plan<'_>, command: ReplanSchedule) -> C
     // The leader must not use a next time that it has computed from the old cursor.
     record.revision = plan.stamp.sequence;
     record.waiting.retain(|run| run.is_manual || run.time <= plan.clock);
+    // The times that the wrong clock has passed will come again.
+    schedule.forget_gaps();
     schedule.write(plan);
     Ok(Reply::Done)
 }
@@ -107,6 +113,7 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     let Some(due) = record.due.filter(|due| is_current && *due <= now) else {
         return Ok(Reply::Done);
     };
+    let (omitted_before, since) = (record.omitted, command.planned.unwrap_or(record.cursor));
     // After an outage, only the times within the catch-up window still get a run.
     let is_too_late = now.saturating_sub(due) > i64::from(record.spec.catch_up()) * SECOND;
     record.omitted.missed += u64::from(command.missed);
@@ -132,6 +139,14 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
             schedule.add_run(plan, run, due, overlap);
         }
     }
+    let skipped = schedule.record.omitted.skipped - omitted_before.skipped;
+    let missed = schedule.record.omitted.missed - omitted_before.missed;
+    if skipped + missed > 0 {
+        plan.emit(Effect::RunsOmitted { hub: schedule.at.hub, skipped, missed });
+        if plan.has(Feature::OmittedRunTimes) {
+            schedule.extend_gap(plan, Omission { skipped, missed, since, due });
+        }
+    }
     schedule.write(plan);
     Ok(Reply::Done)
 }
@@ -152,6 +167,10 @@ pub(crate) fn add_runs(plan: &mut Plan<'_>, command: AddRuns) -> CommandResult {
             RunOutcome::Waiting => waiting += 1,
             RunOutcome::Skipped => skipped += 1,
         }
+    }
+    if started + waiting > 0 {
+        // A person has made up for the lost runs.
+        schedule.forget_gaps();
     }
     schedule.write(plan);
     Ok(Reply::Runs { started, waiting, skipped })
@@ -282,6 +301,7 @@ impl Schedule {
     }
 
     fn start_run(&mut self, plan: &mut Plan<'_>, planned: PlannedRun) {
+        self.close_gap();
         let (name, record) = (&self.at.instance, &mut self.record);
         let (instance_id, spec) = (planned.instance_id(name), &record.spec);
         let mut tags = spec.tags.clone();

@@ -102,6 +102,15 @@ pub(crate) fn records() -> Vec<Entry> {
         runs: vec![last_run],
         last_run: 11,
         omitted: own::OmittedRuns { skipped: 1, missed: 2, existing: 3 },
+        ..Default::default()
+    };
+    let gap = own::ScheduleGap {
+        skipped: 1,
+        missed: 2,
+        since: 3,
+        last: 4,
+        is_open: true,
+        blocking_instance_id: "i".into(),
     };
     let request = wire::CreateInstanceRequest { name: "n".into(), ..Default::default() };
     let start = StartRunMessage { request, run: run() };
@@ -121,6 +130,14 @@ pub(crate) fn records() -> Vec<Entry> {
                 "0801 1002 1a240a01631201021a017a200428053006380340084a016f5201765a016962060a016b120176 2001 2805 \
              3006 3807 4008 4a0408051001 520d08011201691803200428053001 580b 6206080110021803",
             ],
+        ),
+        record(
+            ScheduleRecord {
+                gap: Some(gap),
+                long_gap: Some(Default::default()),
+                ..Default::default()
+            },
+            &["1a00 6200 6a0d08011002180320042801320169 7200"],
         ),
         record(PLANNED, &["0805 1001"]),
         record(run(), &["0a0173 1002 1803"]),

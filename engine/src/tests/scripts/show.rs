@@ -325,6 +325,10 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::RetentionSet => "retention set".into(),
         Effect::JobChanged => "job changed".into(),
         Effect::ScheduleChanged => "schedule changed".into(),
+        Effect::RunsOmitted { skipped, missed, .. } => {
+            format!("runs omitted: {skipped} skipped, {missed} missed")
+        }
+        Effect::LongGapBegan { at } => format!("long gap began: {}", at.instance),
         Effect::LimitsChanged => "limits changed".into(),
         Effect::PermitsChanged => "permits changed".into(),
         Effect::CounterChanged { key, .. } => format!("counter changed: {key:?}"),

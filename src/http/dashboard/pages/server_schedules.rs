@@ -5,10 +5,11 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use crate::api::Call;
-use crate::api::model::{HubView, ScheduleSettings, ServerSchedule};
+use crate::api::model::{HubView, ScheduleGap, ScheduleSettings, ServerSchedule};
 use crate::clock::exact_duration;
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::{Page, PageResult};
+use crate::http::dashboard::parts::attention::gap_text;
 use crate::http::dashboard::parts::text::{
     exact_time, in_zone, name, number, relative_time, shorten,
 };
@@ -24,7 +25,7 @@ pub(super) fn list(page: &Page, schedules: &[ServerSchedule]) -> Markup {
             @for schedule in schedules {
                 tr data-key=(schedule.name) {
                     td { (state(schedule)) }
-                    td { a.id href=(page.links.section(Section::Schedules).join(&schedule.name)) { (schedule.name) } }
+                    td { a.id href=(page.links.schedule(&schedule.name)) { (schedule.name) } }
                     td { (name(&schedule.settings.orchestration)) }
                     td { (times(&schedule.settings)) }
                     td {
@@ -60,6 +61,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 }
             }
         }
+        section #gap { @if let Some(gap) = &schedule.gap { (gap_headline(&page, &schedule, gap)) } }
         section #facts { (warnings(&schedule.warnings)) (facts(&schedule)) }
         section #next {
             @if !schedule.next_times.is_empty() {
@@ -94,6 +96,21 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     })
 }
 
+fn gap_headline(page: &Page, schedule: &ServerSchedule, gap: &ScheduleGap) -> Markup {
+    html! {
+        div.headline.warning {
+            p { (gap_text(page, &schedule.name, gap)) }
+            p {
+                @if let Some(run) = &gap.blocking_instance_id {
+                    "See " (instance_link(&page.links, run)) ". "
+                }
+                @if !gap.is_open { "The gap has ended. " }
+                "The lost runs do not start by themselves. A backfill adds them."
+            }
+        }
+    }
+}
+
 fn facts(schedule: &ServerSchedule) -> Markup {
     let settings = &schedule.settings;
     let counts = [
@@ -123,10 +140,14 @@ fn facts(schedule: &ServerSchedule) -> Markup {
 }
 
 fn state(schedule: &ServerSchedule) -> Markup {
-    match schedule.is_paused {
-        true => badge("suspended", "paused"),
-        false if schedule.next_times.is_empty() => badge("completed", "finished"),
-        false => badge("running", "active"),
+    let (symbol, word) = match schedule.is_paused {
+        true => ("suspended", "paused"),
+        false if schedule.next_times.is_empty() => ("completed", "finished"),
+        false => ("running", "active"),
+    };
+    match &schedule.gap {
+        Some(gap) => badge("warning", &format!("{word}, {}", gap.summary)),
+        None => badge(symbol, word),
     }
 }
 

@@ -6,7 +6,8 @@ use maud::{Markup, html};
 use super::text::{bytes, count, name, number, rough_duration};
 use crate::api::Call;
 use crate::api::model::{
-    Cluster, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ServerRetries, Time,
+    Cluster, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ScheduleGap, ServerRetries,
+    Time,
 };
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
@@ -165,6 +166,16 @@ pub(crate) fn retry_text(page: &Page, retries: &ServerRetries) -> String {
     retries.describe(&time_of_day(page, retries.since))
 }
 
+/// The sentence about a schedule that has skipped or missed runs.
+pub(crate) fn gap_text(page: &Page, schedule: &str, gap: &ScheduleGap) -> String {
+    let reason = match &gap.blocking_instance_id {
+        Some(run) => format!("{} had not ended", name(run)),
+        None => "the server was down or late".to_owned(),
+    };
+    let since = time_of_day(page, gap.since);
+    format!("Schedule {schedule} has {} since {since}, because {reason}.", gap.summary)
+}
+
 /// A time in the user's zone. One that is older than a day also has its date.
 fn time_of_day(page: &Page, time: Time) -> String {
     let format = if time.age() < 24 * 60 * MINUTE { "%H:%M %Z" } else { "%Y-%m-%d %H:%M %Z" };
@@ -308,6 +319,15 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
         HubProblem::ManyFailures { failed, ended } => {
             link = Some(("Failed instances".to_owned(), links.list("status:failed ended:-5m")));
             format!("{} of {} instances failed in the last 5 min.", number(failed), number(ended))
+        }
+        HubProblem::Gap(schedule, gap) => {
+            link = Some(("Schedule".to_owned(), links.schedule(schedule)));
+            gap_text(page, schedule, gap)
+        }
+        HubProblem::MoreGaps(schedules) => {
+            link = Some(("Schedules".to_owned(), links.section(Section::Schedules)));
+            let schedules = count(schedules, "more schedule has", "more schedules have");
+            format!("{schedules} skipped or missed runs.")
         }
         HubProblem::OldLock(lock) => {
             link = Some(("Entity".to_owned(), links.instance(&lock.entity_id)));
