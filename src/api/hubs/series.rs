@@ -8,10 +8,20 @@ use crate::api::model::{HubView, SECOND, Time};
 use crate::dispatch::reporting::time_series::{PERIODS, SAMPLES, add_sample, percentile};
 
 /// Time that a chart covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum SeriesRange {
     Hour,
     Day,
+}
+
+impl SeriesRange {
+    /// The filter for the instances that have ended in this time.
+    pub(crate) fn ended_filter(self) -> &'static str {
+        match self {
+            SeriesRange::Hour => "ended:-1h",
+            SeriesRange::Day => "ended:-24h",
+        }
+    }
 }
 
 /// Measurements in 60 periods of equal length. The nodes keep them in memory, for their first 200 active task hubs.

@@ -13,11 +13,14 @@ use utoipa::ToSchema;
 
 use super::requests::hub_response;
 use crate::api::instances::list::StateDetail;
-use crate::api::model::{HubView, InstanceStatus, Time};
+use crate::api::model::{HubView, InstanceStatus, SeriesRange, Time};
 use crate::api::pages::PAGE_MAX;
 use crate::api::{Api, read_partition};
+use crate::dispatch::reporting::names::figures::pattern_of;
+use crate::engine::HubId;
 use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
 use crate::engine::state::CountsRecord;
+use crate::input::words::quote;
 use crate::partition::state_machine::EngineView;
 
 /// Maximum number of pages that the node reads to group failures.
@@ -28,6 +31,15 @@ const NEWEST_FAILURES: usize = 200;
 
 /// Each grouped failure extends the time for which the node reuses the result. So the cost per second is constant.
 const LIFETIME_PER_FAILURE: Duration = Duration::from_millis(3);
+
+/// Maximum number of messages that a group of failures names.
+const MESSAGES_MAX: usize = 5;
+
+/// Only this many words of two messages are compared. A list cuts a long message, and a longer id would move the cut.
+const COMPARED_WORDS: usize = 20;
+
+/// The failures that callers may share: those of one task hub and one time, with or without their messages.
+pub(crate) type FailuresKey = (HubId, SeriesRange, bool);
 
 /// A task hub.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -148,6 +160,72 @@ pub(crate) struct FailureGroup {
     pub(crate) count: u64,
     pub(crate) last_at: Time,
     pub(crate) last_instance_id: String,
+    /// The five most frequent messages of the error, the most frequent first. Empty for the role viewer.
+    #[serde(default)]
+    pub(crate) messages: Vec<FailureMessage>,
+}
+
+/// Error messages that differ only in numbers and ids.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FailureMessage {
+    /// The beginning of one of these messages.
+    pub(crate) text: String,
+    pub(crate) count: u64,
+}
+
+impl FailureMessage {
+    /// Returns the word of a filter that finds these messages, such as `message:"no room for"*today`. It also finds longer
+    /// messages that contain the same words. `None` if the messages have only numbers and ids.
+    pub(crate) fn filter_word(&self) -> Option<String> {
+        let (pattern, mut parts) = (compared_part(&self.text), Vec::new());
+        for phrase in pattern.split('*').map(str::trim).filter(|it| !it.is_empty()) {
+            match self.text.contains(phrase) {
+                true => parts.push(quote(phrase)),
+                // The pattern has replaced a line break or several spaces.
+                false => parts.extend(phrase.split(' ').map(quote)),
+            }
+        }
+        (!parts.is_empty()).then(|| format!("message:{}", parts.join("*")))
+    }
+}
+
+fn compared_part(message: &str) -> String {
+    pattern_of(message).split(' ').take(COMPARED_WORDS).collect::<Vec<_>>().join(" ")
+}
+
+/// The instances of a [`FailureGroup`] that the node has read so far.
+#[derive(Default)]
+struct Tally {
+    count: u64,
+    /// The end and the id of the last instance.
+    last: Option<(Time, String)>,
+    /// By their [`compared_part`].
+    messages: BTreeMap<String, FailureMessage>,
+}
+
+impl Tally {
+    fn add(&mut self, ended: Time, instance_id: String, message: Option<String>) {
+        self.count += 1;
+        self.last = self.last.take().max(Some((ended, instance_id)));
+        if let Some(text) = message.filter(|text| !text.trim().is_empty()) {
+            let similar = self.messages.entry(compared_part(&text));
+            similar.or_insert(FailureMessage { text, count: 0 }).count += 1;
+        }
+    }
+
+    fn into_group(
+        self,
+        status: InstanceStatus,
+        error_type: Option<String>,
+        name: String,
+    ) -> FailureGroup {
+        let (count, (last_at, last_instance_id)) = (self.count, self.last.unwrap_or_default());
+        let mut messages: Vec<_> = self.messages.into_values().collect();
+        messages.sort_by_key(|message| Reverse(message.count));
+        messages.truncate(MESSAGES_MAX);
+        FailureGroup { status, error_type, name, count, last_at, last_instance_id, messages }
+    }
 }
 
 impl Api {
@@ -196,24 +274,30 @@ impl HubView {
         Ok(counts)
     }
 
-    /// Groups the failed instances of the last hour. Reading thousands takes seconds, so a first call then gets only the
-    /// newest ones, and later calls get a result that can be a minute old.
-    pub(crate) async fn recent_failures(&self) -> Result<Arc<Failures>, Status> {
-        let newest = self.clone().read_recent_failures(1, NEWEST_FAILURES);
-        let newest = self.shared().newest_failures.get(self.id, newest).await?;
+    /// Groups the failed instances of the last hour or day. Reading thousands takes seconds, so a first call then gets only
+    /// the newest ones, and later calls get a result that can be a minute old.
+    pub(crate) async fn recent_failures(
+        &self,
+        range: SeriesRange,
+    ) -> Result<Arc<Failures>, Status> {
+        let key = (self.id, range, self.shows_payloads);
+        let newest = self.clone().read_recent_failures(range, 1, NEWEST_FAILURES);
+        let newest = self.shared().newest_failures.get(key, newest).await?;
         if newest.is_complete {
             return Ok(newest);
         }
-        let all = self.clone().read_recent_failures(FAILURE_PAGES, PAGE_MAX);
-        Ok(self.shared().all_failures.get(self.id, Box::pin(all)).unwrap_or(newest))
+        let all = self.clone().read_recent_failures(range, FAILURE_PAGES, PAGE_MAX);
+        Ok(self.shared().all_failures.get(key, Box::pin(all)).unwrap_or(newest))
     }
 
     async fn read_recent_failures(
         self,
+        range: SeriesRange,
         pages: usize,
         page_size: usize,
     ) -> Result<(Failures, Duration), Status> {
-        let list = self.parse_filter("status:failed ended:-1h", Time::now())?;
+        let query = format!("status:failed {}", range.ended_filter());
+        let list = self.parse_filter(&query, Time::now())?;
         let failures = self.group_failures(&list, pages, page_size).await?;
         let count: u64 = failures.groups.iter().map(|group| group.count).sum();
         Ok((failures, LIFETIME_PER_FAILURE * count as u32))
@@ -247,33 +331,48 @@ impl HubView {
         pages: usize,
         page_size: usize,
     ) -> Result<Failures, Status> {
-        let (mut groups, mut after) = (BTreeMap::new(), None);
+        let (mut groups, mut after) = (BTreeMap::<_, Tally>::new(), None);
         for _ in 0..pages {
             let page = self.scan(list, after, page_size, StateDetail::Excerpts).await?;
             for instance in page.entries.into_iter().map(|row| self.listed_instance(row)) {
-                let key = (
-                    instance.status,
-                    instance.failure.map(|failure| failure.error_type),
-                    instance.name,
-                );
-                let (count, last) =
-                    groups.entry(key).or_insert((0, (Time(i64::MIN), String::new())));
-                *count += 1;
-                *last = std::mem::take(last).max((
-                    instance.completed_at.unwrap_or(instance.last_updated_at),
-                    instance.instance_id,
-                ));
+                let (error_type, message) =
+                    instance.failure.map(|it| (it.error_type, it.error_message)).unzip();
+                let ended = instance.completed_at.unwrap_or(instance.last_updated_at);
+                let tally = groups.entry((instance.status, error_type, instance.name)).or_default();
+                tally.add(ended, instance.instance_id, message.flatten());
             }
             after = page.next;
             if after.is_none() {
                 break;
             }
         }
-        let group = |((status, error_type, name), (count, (last_at, last_instance_id)))| {
-            FailureGroup { status, error_type, name, count, last_at, last_instance_id }
-        };
-        let mut groups: Vec<_> = groups.into_iter().map(group).collect();
+        let mut groups: Vec<_> = groups
+            .into_iter()
+            .map(|((status, error_type, name), tally)| tally.into_group(status, error_type, name))
+            .collect();
         groups.sort_by_key(|group| Reverse(group.count));
         Ok(Failures { groups, is_complete: after.is_none() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::instances::filter;
+
+    #[test]
+    fn the_filter_of_a_message_finds_those_with_other_ids() {
+        for (text, similar, other) in [
+            ("no room for trip-17 today", "no room for trip-1800 today", "no room for trip-17"),
+            ("HTTP 503 from bank-1", "HTTP 503 from bank-2", "HTTP 401 from bank-1"),
+            ("bad:\n  \"a, b\" * it's 7", "bad:\n  \"a, b\" * it's 8", "bad: a"),
+        ] {
+            assert_eq!(compared_part(text), compared_part(similar));
+            let word = FailureMessage { text: text.into(), count: 1 }.filter_word().unwrap();
+            let list = filter::parse("q", &word, ListFilter::default(), 0).unwrap();
+            let matches = |it: &str| list.texts[0].patterns.iter().any(|own| own.matches(it));
+            assert_eq!([text, similar, other].map(matches), [true, true, false], "{word}");
+        }
+        assert_eq!(FailureMessage { text: "4711".into(), count: 1 }.filter_word(), None);
     }
 }

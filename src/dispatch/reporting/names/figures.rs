@@ -111,7 +111,7 @@ fn sample_at(samples: &mut Vec<RunSample>, start: i64) -> &mut RunSample {
 
 /// `no room for trip-17` and `no room for trip-18` have the same cause. So each word with a digit or an `@` becomes `*`.
 /// The status of an HTTP answer stays, because 401 and 503 are different causes.
-fn pattern_of(message: &str) -> String {
+pub(crate) fn pattern_of(message: &str) -> String {
     let (mut words, mut follows_status) = (Vec::new(), false);
     for word in message.split_whitespace() {
         let bare = word.trim_matches(|c: char| !c.is_alphanumeric());

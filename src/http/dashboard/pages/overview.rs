@@ -9,14 +9,14 @@ use super::welcome::how_to_connect;
 use crate::api::Call;
 use crate::api::idle_entities;
 use crate::api::model::{
-    Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Point, SECOND, Series,
-    SeriesRange, TaskHub, Time,
+    FailureGroup, Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Point, SECOND,
+    Series, SeriesRange, TaskHub, Time,
 };
 use crate::http::dashboard::links::{Link, Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::parts::chart::{Chart, percentiles};
 use crate::http::dashboard::parts::text::{
-    count, duration, error_name, minute, name, number, relative_time, rough_duration,
+    count, duration, error_name, minute, name, number, relative_time, rough_duration, shorten,
 };
 use crate::http::dashboard::parts::{badge, form_button, part, status_badge, tab, table};
 use crate::input::words::quote;
@@ -24,13 +24,16 @@ use crate::input::words::quote;
 /// Number of rows in the tables of failures and names, before and after a click on "Show more".
 const ROWS: [usize; 2] = [12, 250];
 
+/// Number of characters that the table of failures shows of a message.
+const MESSAGE_LENGTH: usize = 140;
+
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let range = if page.query.get("range") == "24h" { SeriesRange::Day } else { SeriesRange::Hour };
     let (counts, report, series) =
         (hub.counts().await, hub.report().await?, hub.series(range).await);
     let is_empty = counts.as_ref().is_ok_and(|it| it.is_complete && it.total.total() == 0)
         && series.whole.wait.is_none();
-    let failures = hub.recent_failures().await;
+    let failures = hub.recent_failures(range).await;
     page.live("Overview", html! {
         div.title {
             h1 { "Task hub " (hub.name) }
@@ -56,7 +59,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 }
             }
             div.halves {
-                (part("failures", failures.map(|it| failure_table(&page, &it))))
+                (part("failures", failures.map(|it| failure_table(&page, &it, range))))
                 (part("names", counts.map(|it| name_table(&page, &it, &report))))
             }
         }
@@ -238,12 +241,14 @@ fn row_limit(page: &Page, id: &str, total: usize) -> (usize, Markup) {
     )
 }
 
-fn failure_table(page: &Page, failures: &Failures) -> Markup {
+fn failure_table(page: &Page, failures: &Failures, range: SeriesRange) -> Markup {
+    let period = if range == SeriesRange::Day { "the last 24 hours" } else { "the last hour" };
+    let ended = range.ended_filter();
     let (shown, more) = row_limit(page, "failures", failures.groups.len());
     let rows = html! {
         @for group in failures.groups.iter().take(shown) {
             @let error = group.error_type.as_ref().map(|it| format!(" error:{}", quote(it))).unwrap_or_default();
-            @let filter = format!("status:{} ended:-1h name:{}{error}", group.status.name(), quote(&group.name));
+            @let filter = format!("status:{} {ended} name:{}{error}", group.status.name(), quote(&group.name));
             tr {
                 td.number { b { (number(group.count)) @if !failures.is_complete { "+" } } }
                 td {
@@ -257,14 +262,38 @@ fn failure_table(page: &Page, failures: &Failures) -> Markup {
                 td { (name(&group.name)) }
                 td.muted { (relative_time(group.last_at)) }
             }
+            (message_rows(&page.links, group, &filter))
         }
     };
     html! {
-        h2 { "Failed in the last hour" }
+        h2 { "Failed in " (period) }
         @if failures.groups.is_empty() {
-            p.muted { "No instance has failed in the last hour." }
+            p.muted { "No instance has failed in " (period) "." }
         } @else {
             (table("Failures", &["#Count", "Error", "Orchestrator", "Last"], rows)) (more)
+        }
+    }
+}
+
+/// The rows below an error. Its type can say little: in Go, most errors are called `errorString`.
+fn message_rows(links: &Links, group: &FailureGroup, filter: &str) -> Markup {
+    let others = group.count - group.messages.iter().map(|it| it.count).sum::<u64>();
+    html! {
+        @for message in &group.messages {
+            @let is_only = message.count == group.count;
+            @let text = shorten(&message.text, MESSAGE_LENGTH);
+            tr {
+                td.number.muted { @if !is_only { (number(message.count)) } }
+                td.wrap colspan="3" {
+                    @match message.filter_word().filter(|_| !is_only) {
+                        Some(word) => { a href=(links.list(&format!("{filter} {word}"))) { (text) } },
+                        None => { (text) },
+                    }
+                }
+            }
+        }
+        @if others > 0 && !group.messages.is_empty() {
+            tr { td.number.muted { (number(others)) } td.muted colspan="3" { "with other messages" } }
         }
     }
 }
