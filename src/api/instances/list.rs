@@ -1,15 +1,18 @@
 //! Lists of orchestrations: `QueryInstances` (contract section 2.9), `ListInstanceIds` (contract section 2.10), and
 //! `ListInstances`, which Durahub adds to the protocol for its command line.
 
+use std::collections::BTreeMap;
+
 use durahub_proto::{Text, own, wire};
 use futures::FutureExt as _;
+use futures::future::join_all;
 use prost::Message;
 use tonic::{Response, Status};
 
 use super::filter;
 use super::retries::ServerRetries;
 use crate::admission::throttle::RequestReservation;
-use crate::api::model::HubView;
+use crate::api::model::{HubView, Instance, InstanceStatus};
 use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use crate::api::{Api, read_partition};
 use crate::clock;
@@ -19,6 +22,7 @@ use crate::engine::read::{
 };
 use crate::engine::time::nanos;
 use crate::engine::{HubId, ListCursor};
+use crate::partition::state_machine::VersionGate as _;
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
@@ -73,9 +77,50 @@ impl From<ListRow> for own::Instance {
     }
 }
 
+/// A handler that a person must repair or waive.
+pub(crate) struct DueHandler {
+    pub(crate) instance_id: String,
+    /// `Failed`, or `Terminated` if the handler undoes.
+    pub(crate) status: InstanceStatus,
+}
+
+impl HubView {
+    /// Returns the due handlers of the instances on a page, by the ids of these instances. Omits those that it cannot read.
+    pub(crate) async fn due_handlers_of(&self, page: &[Instance]) -> BTreeMap<String, DueHandler> {
+        // A task hub that has never had a rule needs no read.
+        if self.end_rules().revision == 0 {
+            return BTreeMap::new();
+        }
+        let mut reads = Vec::new();
+        for instance in page {
+            if matches!(instance.status, InstanceStatus::Failed | InstanceStatus::Terminated) {
+                reads.push(self.due_handler_of(&instance.instance_id).boxed());
+            }
+        }
+        join_all(reads).await.into_iter().flatten().collect()
+    }
+
+    async fn due_handler_of(&self, id: &str) -> Option<(String, DueHandler)> {
+        let ending = *self.find_instance(id).await.ok()??.ending?;
+        let (instance_id, status) = (ending.handler_instance_id?, ending.handler_status?);
+        let has_ended_early = status == InstanceStatus::Failed
+            || (status == InstanceStatus::Terminated && ending.handler_undoes);
+        let is_due = has_ended_early && !ending.is_waived;
+        is_due.then(|| (id.to_owned(), DueHandler { instance_id, status }))
+    }
+}
+
 impl Api {
+    /// Whether all nodes know the word `handler:`.
+    pub(crate) fn has_handler_filter(&self) -> bool {
+        self.0.metadata.supports(Feature::HandlerFilter)
+    }
+
     /// Refuses a condition that an older node would ignore.
     pub(crate) fn check_filter_support(&self, list: &ListFilter) -> Result<(), Status> {
+        if list.is_handler.is_some() {
+            self.check_upgraded(Feature::HandlerFilter, "filters with handler:")?;
+        }
         list.is_due.map_or(Ok(()), |_| self.check_upgraded(Feature::Waivers, "filters with due:"))
     }
 

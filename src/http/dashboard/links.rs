@@ -13,6 +13,11 @@ use crate::http::parameters::{ID_IN_QUERY, Parameters};
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'@').remove(b':');
 
+/// The filter of the default list. A handler has no parent, but people look for it under its instance.
+pub(super) const ROOTS: &str = "root:yes handler:no";
+/// The same during an upgrade, while a link can lead to a node that does not know the word `handler:`.
+const ROOTS_WITH_HANDLERS: &str = "root:yes";
+
 /// An entry of the navigation bar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
@@ -96,15 +101,21 @@ pub(crate) struct Links {
     base: String,
     /// Empty on a page that belongs to no task hub.
     pub(super) hub: String,
+    /// The filter of the default list.
+    pub(super) roots: &'static str,
 }
 
 impl Links {
     pub(crate) fn new(base: &str) -> Links {
-        Links { base: base.to_owned(), hub: String::new() }
+        Links { base: base.to_owned(), hub: String::new(), roots: ROOTS_WITH_HANDLERS }
+    }
+
+    pub(super) fn with_handler_filter(self, is_supported: bool) -> Links {
+        Links { roots: if is_supported { ROOTS } else { ROOTS_WITH_HANDLERS }, ..self }
     }
 
     pub(super) fn of_hub(&self, hub: &str) -> Links {
-        Links { base: self.base.clone(), hub: hub.to_owned() }
+        Links { base: self.base.clone(), hub: hub.to_owned(), roots: self.roots }
     }
 
     /// `path` must begin with a slash and be encoded.
@@ -128,7 +139,7 @@ impl Links {
     pub(super) fn section(&self, section: Section) -> Link {
         match section {
             Section::Overview => self.overview(),
-            Section::Orchestrations => self.list("root:yes"),
+            Section::Orchestrations => self.list(self.roots),
             Section::Health => self.page("health"),
             Section::Entities => self.page("entities"),
             Section::Schedules => self.page("schedules"),
@@ -142,6 +153,11 @@ impl Links {
     /// The page of one name.
     pub(super) fn health_of(&self, kind: ItemKind, name: &str) -> Link {
         self.page("health").join(kind.limit_name()).with("name", name)
+    }
+
+    /// The page of a schedule that the server runs.
+    pub(super) fn schedule(&self, name: &str) -> Link {
+        self.section(Section::Schedules).join(name)
     }
 
     /// The orchestrations that match a filter.

@@ -309,6 +309,8 @@ test("every filter word selects the same instances in the API and on the command
     'custom:"IS reserved" status:running': ["order-slow", "order-stuck"],
     "job:99": [],
     "due:no name:Invoice": invoices,
+    "handler:no name:Invoice": invoices,
+    "handler:yes": [],
     "cause:deadline": [],
     "step:ChargeCard*,BookCarrier": ["order-failed:ship", "order-slow", "order-stuck"],
   };

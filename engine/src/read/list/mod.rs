@@ -135,6 +135,11 @@ pub struct ListFilter {
     #[doc(hidden)]
     #[prost(bool, optional, tag = "24")]
     pub is_due: Option<bool>,
+    /// True lists only handlers, false only the other orchestrations. The child of a handler is no handler.
+    // For an optional `bool`, prost would add a public method.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "25")]
+    pub is_handler: Option<bool>,
 }
 
 /// A range of times in nanoseconds since the Unix epoch. An unset field is no limit.
@@ -206,6 +211,7 @@ impl ListFilter {
             || !self.causes.is_empty()
             || !self.steps.is_empty()
             || self.is_due.is_some()
+            || self.is_handler.is_some()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -246,6 +252,7 @@ impl ListFilter {
             && self.includes_parent(record.parent_instance())
             && self.version.as_ref().is_none_or(|version| version == record.filter_version())
             && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
+            && self.is_handler.is_none_or(|is_handler| is_handler == record.is_handler())
     }
 
     fn includes_state(&self, record: &InstanceRecord) -> bool {

@@ -32,6 +32,8 @@ pub(super) fn records() -> Vec<Entry> {
             },
             &["1001 a80101 b2010161 ba0100"],
         ),
+        record(ListFilter { is_handler: Some(true), ..Default::default() }, &["1001 ca01020801"]),
+        record(ListFilter { is_handler: Some(false), ..Default::default() }, &["1001 ca0100"]),
         record(StateAnswer { notes: Some(Box::default()), ..Default::default() }, &["2200"]),
         record(
             ListNotes {

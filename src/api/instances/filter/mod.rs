@@ -26,7 +26,7 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 19] = [
+pub(crate) const KEYS: [(&str, &str, &str); 20] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("cause", "deadline", "why an instance was terminated: cancelled, deadline or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
@@ -39,6 +39,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 19] = [
     ("custom", "approval", "text in the custom status, or a field such as stage=approved"),
     ("version", "2", "version of the orchestrator"),
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
+    ("handler", "no", "no hides the handlers of cancels and failures, yes shows only them"),
     ("parent", "order-7", "children of this instance"),
     ("idle", "10m", "has not run for this time; without status:, only active instances"),
     ("held", "yes", "waits for a worker whose code fits its history"),
@@ -297,6 +298,7 @@ impl Conditions {
             }
             "step" => set_once(&mut list.steps, patterns(TextField::Name, raw)?),
             "root" => set_once(&mut list.is_root, switch()?),
+            "handler" => set_once(&mut list.is_handler, switch()?),
             "due" => set_once(&mut list.is_due, switch()?),
             "held" => {
                 self.only_active |= switch()? == Some(true);

@@ -60,6 +60,7 @@ fn a_word_without_a_clear_meaning_is_an_error() {
         "status:,",
         "status:done",
         "root:maybe",
+        "handler:undo",
         "tag:a",
         "ended:soon",
         "name:\"a",

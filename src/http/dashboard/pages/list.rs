@@ -1,5 +1,6 @@
 //! The list of orchestrations, and the search box.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use maud::{Markup, html};
@@ -8,10 +9,11 @@ use tonic::Code;
 use crate::api::Call;
 use crate::api::instances::filter;
 use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
+use crate::api::instances::list::DueHandler;
 use crate::api::model::{
     Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
 };
-use crate::http::dashboard::links::Section;
+use crate::http::dashboard::links::{ROOTS, Section};
 use crate::http::dashboard::page::{Content, Page, PageResult, Reply, redirect};
 use crate::http::dashboard::parts::attention::retry_text;
 use crate::http::dashboard::parts::text::{
@@ -95,6 +97,10 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 .list(format!("{} {key}:{value}", others.collect::<Vec<_>>().join(" ")).trim()),
         );
     }
+    // A bookmark of the default list must work while a node has not reported its version.
+    if filter == ROOTS && page.links.roots != ROOTS {
+        return redirect(&page.links.section(Section::Orchestrations));
+    }
     // An update of the page contains the time of its first row, so that new instances do not move the rows.
     let (token, newest) = (page.query.get("page"), Time::parse(page.query.get("newest")));
     let found = match hub.search(filter, token, PAGE_ROWS, newest).await {
@@ -131,6 +137,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
             summary(&page, filter, text)
         }
     };
+    let handlers = hub.due_handlers_of(&found.items).await;
     let is_by_id = words(filter).iter().any(|word| word.starts_with("id:"));
     let directions = if is_by_id { ["Previous", "Next"] } else { ["Newer", "Older"] };
     let body = html! {
@@ -147,7 +154,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                     }
                 }
             }
-            section #instances { (rows(&page, &found.items)) }
+            section #instances { (rows(&page, &found.items, &handlers)) }
         }
         div #end { (end) (pager(&page, found.next.as_deref(), directions)) }
     };
@@ -174,7 +181,7 @@ fn summary(page: &Page, filter: &str, count: String) -> Markup {
 fn controls(page: &Page, filter: &str) -> Markup {
     let (links, now) = (&page.links, Time::now());
     let views = [
-        ("Roots", "root:yes"),
+        ("Roots", links.roots),
         ("All", ""),
         ("Running", "status:pending,running"),
         ("Retrying", "retrying:yes"),
@@ -239,17 +246,26 @@ fn actions(filter: &str) -> Markup {
     let is_offered = |action: &Action| {
         statuses.is_empty() || statuses.iter().any(|status| action.applies_to(*status))
     };
+    let mut offered: Vec<_> = Action::ALL.into_iter().filter(is_offered).collect();
+    // "Repair" chooses among the other repairs, so it comes before them.
+    let first_repair = offered.iter().position(|action| {
+        matches!(action, Action::Repair | Action::Rewind | Action::Reset | Action::Restart)
+    });
+    let repair = offered.iter().position(|action| *action == Action::Repair);
+    if let Some((first_repair, repair)) = first_repair.zip(repair) {
+        offered[first_repair..=repair].rotate_right(1);
+    }
     html! {
         div.actions {
             span #scope .muted data-keep { "The selected rows, or all matches:" }
-            @for action in Action::ALL.into_iter().filter(is_offered) {
+            @for action in offered {
                 button name="do" value=(action.name()) { (action.info().label) "…" }
             }
         }
     }
 }
 
-fn rows(page: &Page, instances: &[Instance]) -> Markup {
+fn rows(page: &Page, instances: &[Instance], handlers: &BTreeMap<String, DueHandler>) -> Markup {
     let can_select = page.may(Call::CreateJob);
     html! {
         table.instances hidden[instances.is_empty()] {
@@ -260,12 +276,14 @@ fn rows(page: &Page, instances: &[Instance]) -> Markup {
                 th.status { "Status" } th.name { "Name" } th.instance { "Id" } th.created { "Created" }
                 th.number { "Duration" } th { "Details" }
             } }
-            tbody { @for instance in instances { (row(page, instance, can_select)) } }
+            tbody {
+                @for instance in instances { (row(page, instance, handlers.get(&instance.instance_id), can_select)) }
+            }
         }
     }
 }
 
-fn row(page: &Page, instance: &Instance, can_select: bool) -> Markup {
+fn row(page: &Page, instance: &Instance, handler: Option<&DueHandler>, can_select: bool) -> Markup {
     let (links, id) = (&page.links, quote(&instance.instance_id));
     html! {
         tr data-key=(id) {
@@ -282,7 +300,12 @@ fn row(page: &Page, instance: &Instance, can_select: bool) -> Markup {
             td.instance { (instance_link(links, &instance.instance_id)) }
             td.created { (relative_time(instance.created_at)) }
             td.number { (duration(instance.completed_at.unwrap_or_else(Time::now).since(instance.created_at))) }
-            td.details { (details(page, instance)) }
+            td.details {
+                @if let Some(handler) = handler {
+                    a.bad href=(links.instance(&handler.instance_id)) { "Handler " (handler.status.name()) } " · "
+                }
+                (details(page, instance))
+            }
         }
     }
 }
@@ -331,7 +354,7 @@ fn search_progress(page: &Page, found: &InstancePage, next: &str, total: usize) 
 }
 
 async fn no_matches(page: &Page, hub: &HubView, filter: &str) -> Markup {
-    if matches!(filter, "" | "root:yes") && !page.query.has("page") {
+    if matches!(filter, "" | "root:yes" | ROOTS) && !page.query.has("page") {
         return html! {
             p.empty {
                 "This list is empty, because the task hub has no such orchestrations yet. "
