@@ -18,6 +18,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::Restart(_)
         | Command::Rewind(_)
         | Command::Repair(_)
+        | Command::RepairFamily(_)
         | Command::AddRuns(_)
         | Command::IndexTerms(_)
         | Command::PutSchedule(_) => AdmissionClass::NewWork,
@@ -34,6 +35,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         Command::AdvanceJob(step) => match step.spec.action() {
             JobAction::Restart
             | JobAction::RestartWithNewId
+            | JobAction::Repair
             | JobAction::Rewind
             | JobAction::Reset => AdmissionClass::NewWork,
             JobAction::RaiseEvent | JobAction::Resume => AdmissionClass::Growth,

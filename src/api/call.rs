@@ -39,6 +39,7 @@ calls! {
     PurgeInstances,
     PutSchedule,
     RaiseEvent,
+    RepairInstance,
     ResendActivities,
     ResetInstance,
     RestartInstance,

@@ -214,6 +214,8 @@ const SERVED: &[CallRule] = &[
     action("/durahub.v1.InstanceControlService/CancelInstance", Requirement::Contribute),
     action("/durahub.v1.InstanceService/ResetInstance", Requirement::Contribute),
     action("/durahub.v1.InstanceService/ControlStep", Requirement::Contribute),
+    call("/durahub.v1.RepairService/PlanRepair", Requirement::Read),
+    action("/durahub.v1.RepairService/RepairInstance", Requirement::Contribute),
     action("/durahub.v1.HandlerService/WaiveHandler", Requirement::Contribute),
     action("/durahub.v1.RetryService/ResendActivities", Requirement::Contribute),
     action("/durahub.v1.InstanceService/SendEvent", Requirement::Contribute),

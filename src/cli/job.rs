@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::connect::{ChangesData, Connection, Output, ServerArgs};
 use super::failure::{Failure, Reason};
-use super::instance::{Input, Reconnect};
+use super::instance::{Input, Reconnect, report_text, step_lines};
 use super::json::{self, cell, parse};
 use super::values::{add_parser, filter_text, parse_time};
 use super::{confirm, output};
@@ -33,7 +33,7 @@ const BAR: u64 = 30;
 const ACTIVE: [JobPhase; 2] = [JobPhase::Waiting, JobPhase::Running];
 
 const EXAMPLES: &str = "Examples:
-  durahub job create rewind error:TaxServiceError --dry-run
+  durahub job create repair error:TaxServiceError --dry-run
   durahub job create terminate name:Import idle:1d --recursive --yes
   durahub job create raise name:Approval status:running --event approve --input true";
 
@@ -217,7 +217,11 @@ impl Jobs<'_> {
                 "nothing has changed: no matching instance allows this action",
             );
             // A refused repair leaves its instance in a state that nobody wants.
-            return Ok(failure.unless(self.server.idempotent && found.refused == 0)?);
+            return Ok(failure.unless(
+                self.server.idempotent
+                    && found.refused == 0
+                    && found.repair.is_none_or(|it| it.groups.is_empty()),
+            )?);
         }
         if !args.yes {
             confirm::ask(&format!("Create this job in task hub {}?", self.task_hub), "job")?;
@@ -374,7 +378,6 @@ fn dry_run_text(found: &DryRun) -> String {
     let mut rows =
         vec![("Matches", if matches.is_empty() { "none".to_owned() } else { matches.join(", ") })];
     rows.extend((!examples.is_empty()).then(|| ("Such as", examples.join(", "))));
-    rows.extend(found.steps.iter().map(|step| ("Steps", output::escape_controls(&step.text))));
     for (count, reason) in [
         (
             found.skipped_children,
@@ -385,5 +388,6 @@ fn dry_run_text(found: &DryRun) -> String {
     ] {
         rows.extend((count > 0).then(|| ("Skips", format!("{count} {reason}"))));
     }
-    output::pairs(&rows) + &skipped(&found.refused_instances)
+    let effects = found.repair.as_ref().map_or_else(|| step_lines(&found.steps), report_text);
+    effects + &output::pairs(&rows) + &skipped(&found.refused_instances)
 }

@@ -21,6 +21,7 @@ mod joined_frames;
 mod layers;
 mod operators;
 mod own_services;
+mod repairs;
 mod scaler;
 mod server;
 mod services;

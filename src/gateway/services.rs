@@ -13,6 +13,7 @@ use durahub_proto::own::handler_service_server::HandlerServiceServer;
 use durahub_proto::own::instance_control_service_server::InstanceControlServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
+use durahub_proto::own::repair_service_server::RepairServiceServer;
 use durahub_proto::own::retry_service_server::RetryServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
@@ -119,6 +120,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         InstanceControlServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let handlers = HandlerServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let families = RepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let retries = RetryServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
     let scaler =
@@ -128,6 +130,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(files)
         .add_service(health)
         .add_service(handlers)
+        .add_service(families)
         .add_service(retries)
         .add_service(instances)
         .add_service(entities)

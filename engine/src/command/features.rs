@@ -180,4 +180,13 @@ features! {
     /// A limit can say that an id runs only once.
     #[doc(hidden)]
     Once = 13;
+    /// The command `RepairFamily`, the query for its plan, and jobs that use them.
+    #[doc(hidden)]
+    FamilyRepairs = 13;
+    /// A schedule stores when it has last skipped or missed a run.
+    #[doc(hidden)]
+    OmittedRunTimes = 13;
+    /// The filter for handlers.
+    #[doc(hidden)]
+    HandlerFilter = 13;
 }

@@ -60,4 +60,8 @@ pub struct AdvanceJob {
     /// Whether each changed orchestration stores the number of the job.
     #[prost(bool, tag = "10")]
     pub marks_instances: bool,
+    /// For a job that repairs families: number of the orchestrations that the sender has changed for this slice.
+    #[doc(hidden)]
+    #[prost(uint32, tag = "11")]
+    pub repaired: u32,
 }

@@ -39,6 +39,8 @@ pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
     ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
 };
+#[doc(hidden)]
+pub use repairs::{PlannedChild, RepairFamily, RepairPlan, RepairWay};
 pub use requests::{CallEntity, RequestKey, SendEvent};
 #[doc(hidden)]
 pub use requests::{DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered};
@@ -68,7 +70,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151, 152"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151, 152, 153"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -272,6 +274,10 @@ pub enum Command {
     #[doc(hidden)]
     #[prost(message, tag = "152")]
     Waive(Waive),
+    /// Lets an orchestration and some of its descendants go on after their failures.
+    #[doc(hidden)]
+    #[prost(message, tag = "153")]
+    RepairFamily(RepairFamily),
 }
 
 impl Command {

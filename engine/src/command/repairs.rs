@@ -4,7 +4,8 @@ use durahub_proto::{Text, wire};
 
 use super::TurnId;
 use crate::repair::StepRef;
-use crate::state::InstanceRecord;
+use crate::state::message::ChildRef;
+use crate::state::{InstanceKey, InstanceRecord};
 
 /// Rewinds a failed orchestration, or resets an orchestration to a step (contract section 4.10).
 #[derive(Clone, PartialEq, prost::Message)]
@@ -30,6 +31,71 @@ pub struct Repair {
     /// For a rewind: a failed activity that gets this result instead of a further run.
     #[prost(message, optional, tag = "7")]
     pub completes: Option<StepResult>,
+}
+
+/// Repairs an orchestration and some of its descendants, as [`Family::plan`](crate::repair::Family::plan) has chosen.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RepairFamily {
+    /// The orchestration. No parent holds its failure.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// What happens to it and its descendants.
+    #[prost(message, required, tag = "2")]
+    pub plan: RepairPlan,
+    /// The options for each orchestration that continues.
+    #[prost(message, required, tag = "3")]
+    pub options: RepairOptions,
+    /// Reason that the histories record.
+    #[prost(message, optional, tag = "4")]
+    pub reason: Option<Text>,
+}
+
+/// What a repair does to one orchestration. Its parent passes it on in a message.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RepairPlan {
+    /// The way in which it goes on.
+    #[prost(enumeration = "RepairWay", tag = "1")]
+    pub way: i32,
+    /// The generation that the sender has examined. Any other one stays as it is.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// The children whose failures it takes back. It keeps those of all others.
+    #[prost(message, repeated, tag = "3")]
+    pub children: Vec<PlannedChild>,
+    /// The new value of [`InstanceRecord::last_repair`].
+    #[prost(fixed64, tag = "4")]
+    pub attempt: u64,
+    /// Number of the job that makes the repair, or 0.
+    #[prost(uint32, tag = "5")]
+    pub job: u32,
+}
+
+/// A child in the plan of its parent.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct PlannedChild {
+    /// Number of the parent's record for the step that gets the new result.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The reference that the child holds. It is that of an earlier attempt if the start of the last one was refused.
+    #[prost(message, required, tag = "2")]
+    pub link: ChildRef,
+    /// What happens to the child.
+    #[prost(message, required, tag = "3")]
+    pub plan: RepairPlan,
+}
+
+/// The way in which an orchestration goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum RepairWay {
+    /// It stays as it is, and gives its parent the result that it has or will have.
+    Report = 0,
+    /// It has failed, and continues as in a rewind.
+    Continue = 1,
+    /// It has ended, and gets a new first turn.
+    StartOver = 2,
+    /// It runs, and waits for its failed children again.
+    TakeBack = 3,
 }
 
 /// The options of a rewind or a reset. They also apply to the descendants that the repair rewinds.

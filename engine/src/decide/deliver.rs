@@ -9,7 +9,7 @@ use prost::Message as _;
 use super::endings::{descendants, handlers, receipts, terminate, waivers};
 use super::entities::{entity_calls, entity_queue};
 use super::instances::{children, raise_event, start};
-use super::repairs::{repair, repaired_handlers};
+use super::repairs::{family, repair, repaired_handlers};
 use super::{Plan, legacy, schedules};
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
@@ -93,6 +93,9 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         }
         Some(MessageBody::TerminateChildren(it)) => {
             descendants::terminate_children(plan, message.partition, it)
+        }
+        Some(MessageBody::Rewind(message)) if message.plan.is_some() => {
+            family::follow_parent(plan, &at, message)
         }
         Some(MessageBody::Rewind(message)) if message.need.is_some() => {
             repair::repair_by_parent(plan, &at, message)

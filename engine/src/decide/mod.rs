@@ -32,7 +32,7 @@ use self::instances::{
     activity, earlier_runs, key_room, raise_event, request_keys, retries, send_event, start,
     suspend, timers, turn,
 };
-use self::repairs::{repair, step_control};
+use self::repairs::{family, repair, step_control};
 use super::Command;
 use super::reply::{CommandResult, Reply};
 
@@ -85,6 +85,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::ReplanSchedule(command) => schedules::replan_schedule(plan, command),
         Command::AddRuns(command) => schedules::add_runs(plan, command),
         Command::Repair(command) => repair::repair(plan, command),
+        Command::RepairFamily(command) => family::repair_family(plan, command),
         Command::ControlStep(command) => step_control::control_step(plan, command),
         Command::HoldTurn(command) => turn::hold_turn(plan, command),
         Command::IndexChildren(command) => descendants::index_children(plan, command),

@@ -4,7 +4,8 @@
 //! orchestrator then makes again. The functions here read no rows. The command `Repair` and the query [`GetRepair`] both
 //! call them, so a preview shows what the command does. The log contains the command, so their results must never change.
 //!
-//! A repair without [`RepairOptions`] is that of older versions.
+//! A repair without [`RepairOptions`] is that of older versions. [`triage`] chooses the repairs for a whole family. It only
+//! makes commands, so its rules may change.
 
 mod failures;
 mod family;
@@ -19,6 +20,8 @@ mod retries;
 mod retry_timers;
 mod rewind;
 mod steps;
+mod take_back;
+mod triage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,6 +43,11 @@ pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, 
 #[doc(hidden)]
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use steps::{History, Step};
+#[doc(hidden)]
+pub use triage::{
+    ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,
+    Problem, Treatment, Verdict,
+};
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.
 pub const RESET_TAG: &str = "durahub.reset";
@@ -116,11 +124,44 @@ impl Rewrite {
         step: Option<&StepRef>,
         options: Option<&RepairOptions>,
     ) -> Result<Rewrite, Refusal> {
-        let request = if step.is_some() { Request::Reset } else { Request::Rewind };
+        // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
+        let default = (record.kept_events > 0).then(RepairOptions::default);
+        let options = options.or(default.as_ref());
+        match step {
+            Some(step) => Rewrite::checked(history, record, Request::Reset, || {
+                reset::reset(history, record, step, options)
+            }),
+            None => Rewrite::checked(history, record, Request::Rewind, || {
+                rewind::rewind(history, record, options)
+            }),
+        }
+    }
+
+    /// Computes a rewind that takes back the failures of some children only. A running orchestration can do this too.
+    /// `is_planned` gets the number of a child's record.
+    pub(crate) fn of_parent(
+        history: &History,
+        record: &InstanceRecord,
+        options: &RepairOptions,
+        is_planned: &dyn Fn(u64) -> bool,
+    ) -> Result<Rewrite, Refusal> {
+        Rewrite::checked(history, record, Request::Rewind, || match record.is_terminal() {
+            true => take_back::after_failure(history, record, options, is_planned),
+            false => take_back::while_running(history, record, is_planned),
+        })
+    }
+
+    /// Adds the rules that all repairs share.
+    fn checked(
+        history: &History,
+        record: &InstanceRecord,
+        request: Request,
+        compute: impl FnOnce() -> Result<Rewrite, Refusal>,
+    ) -> Result<Rewrite, Refusal> {
         if record.is_cancelling() && !record.accepts(request) {
             return Err((SkipReason::Cancelling, Vec::new()));
         }
-        if step.is_none() && record.accepts(Request::Rewind) {
+        if request == Request::Rewind && record.accepts(request) {
             if !record.undone_with.is_empty() {
                 return Err((SkipReason::UndoneAncestor, Vec::new()));
             }
@@ -128,13 +169,7 @@ impl Rewrite {
                 return Err((SkipReason::Undone, Vec::new()));
             }
         }
-        // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
-        let default = (record.kept_events > 0).then(RepairOptions::default);
-        let options = options.or(default.as_ref());
-        let mut rewrite = match step {
-            Some(step) => reset::reset(history, record, step, options)?,
-            None => rewind::rewind(history, record, options)?,
-        };
+        let mut rewrite = compute()?;
         // This refusal comes last, so that nobody terminates a handler for a repair that is refused anyway.
         if record.has_running_handler() {
             return Err((SkipReason::RunningHandler, Vec::new()));
@@ -161,6 +196,10 @@ impl Rewrite {
             rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
         }
         rewrite
+    }
+
+    fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {
+        self.effects.iter().filter(|(_, it)| *it == effect).map(|(number, _)| *number).collect()
     }
 
     pub(crate) fn keeps(&self, event: usize) -> bool {

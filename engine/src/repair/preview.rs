@@ -364,7 +364,7 @@ impl GetRepair {
     }
 
     /// Returns the timers that fire at once after the repair.
-    fn overdue_timers(
+    pub(super) fn overdue_timers(
         &self,
         history: &History,
         record: &InstanceRecord,
@@ -397,11 +397,7 @@ impl GetRepair {
         history: &History,
         rewrite: &Rewrite,
     ) -> Vec<ChildCheck> {
-        let has_open_child =
-            rewrite.children.iter().any(|(it, _)| history.steps[*it].last.is_none());
-        let outbox =
-            if has_open_child { read::outbox_after(view, None, MESSAGES_MAX) } else { Vec::new() };
-        let receivers: BTreeSet<_> = outbox.into_iter().map(|(_, receiver)| receiver).collect();
+        let receivers = receivers_of_messages(view, history);
         let check = |(number, need): &(usize, ChildNeed)| {
             let step = &history.steps[*number];
             let (item, child) = step.child.as_ref()?;
@@ -426,6 +422,14 @@ impl GetRepair {
         };
         rewrite.children.iter().filter_map(check).collect()
     }
+}
+
+/// Returns the instances to which the outbox has a message, if a child of the history has no result.
+pub(super) fn receivers_of_messages(view: &dyn View, history: &History) -> BTreeSet<InstanceKey> {
+    if !history.steps.iter().any(|it| it.child.is_some() && it.last.is_none()) {
+        return BTreeSet::new();
+    }
+    read::outbox_after(view, None, MESSAGES_MAX).into_iter().map(|(_, receiver)| receiver).collect()
 }
 
 fn refusal(reason: SkipReason) -> RepairAnswer {

@@ -105,6 +105,10 @@ pub struct JobSpec {
     #[doc(hidden)]
     #[prost(bool, tag = "9")]
     pub no_handler: bool,
+    /// Whether the repair of a family lets the orchestrations that were undone start over.
+    #[doc(hidden)]
+    #[prost(bool, tag = "10")]
+    pub starts_over: bool,
 }
 
 /// Action of a job.
@@ -132,6 +136,9 @@ pub enum JobAction {
     /// Cancels active orchestrations.
     #[doc(hidden)]
     Cancel = 9,
+    /// Repairs orchestrations with their families. The sender of `AdvanceJob` does this, because a family spans partitions.
+    #[doc(hidden)]
+    Repair = 10,
 }
 
 impl JobAction {
@@ -165,7 +172,8 @@ impl JobAction {
             || filter.tags.contains_key(HANDLER_TAG)
             || !filter.name.is_empty()
             || !filter.ids.is_empty()
-            || filter.is_due == Some(true);
+            || filter.is_due == Some(true)
+            || filter.is_handler == Some(true);
         self == JobAction::Terminate && !asks
     }
 
@@ -184,7 +192,7 @@ impl JobAction {
             JobAction::Suspend => matches!(status, Pending | Running),
             JobAction::Resume => status == Suspended,
             // A pending orchestration has no step.
-            JobAction::Reset => status != Pending,
+            JobAction::Reset | JobAction::Repair => status != Pending,
             _ => true,
         };
         fits_flags && Phase::of_status(status).accepts(self.request())
@@ -200,7 +208,7 @@ impl JobAction {
             JobAction::Cancel => Request::Cancel,
             JobAction::RaiseEvent => Request::CheckedEvent,
             JobAction::Rewind => Request::Rewind,
-            JobAction::Reset => Request::Reset,
+            JobAction::Reset | JobAction::Repair => Request::Reset,
             JobAction::Restart | JobAction::RestartWithNewId => Request::Restart,
             JobAction::Purge => Request::Purge,
         }
@@ -323,4 +331,13 @@ pub enum SkipReason {
     /// The name of the orchestration has the rule `once`.
     #[doc(hidden)]
     RunsOnce = 24,
+    /// The orchestration runs, and has an open activity, entity call or lock.
+    #[doc(hidden)]
+    OpenStep = 25,
+    /// The repair of a family knows nothing safe that it could do for the orchestration.
+    #[doc(hidden)]
+    NeedsPerson = 26,
+    /// The orchestration was undone, and the repair may not let it start over.
+    #[doc(hidden)]
+    NeedsStartOver = 27,
 }

@@ -11,7 +11,7 @@ use super::{
     ActionKey, Ancestors, CancelRequest, HandlerRef, InstanceKey, LockOwner, LockRequest,
     Operation, Position, Receipt, RunRef,
 };
-use crate::command::RepairOptions;
+use crate::command::{RepairOptions, RepairPlan};
 use crate::read::GetChildren;
 use crate::repair::ChildNeed;
 use crate::report::Report;
@@ -312,6 +312,10 @@ pub struct RewindMessage {
     /// The options of the parent's repair.
     #[prost(message, optional, tag = "5")]
     pub options: Option<RepairOptions>,
+    /// Set if the command `RepairFamily` has sent the message. It then decides instead of `need`.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "6")]
+    pub plan: Option<Box<RepairPlan>>,
 }
 
 /// Sends an operation to an entity.

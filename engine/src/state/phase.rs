@@ -206,8 +206,6 @@ impl InstanceRecord {
         const OK: bool = false;
         const NO: bool = true;
         let has_stopped = self.phase() > Phase::Completed;
-        let was_undone = (self.handler.as_ref())
-            .is_some_and(|it| it.undoes && it.status() == OrchestrationStatus::Completed);
         let runs_once = rules.runs_once(self);
         let columns = [
             (self.due_handler().is_some(), SkipReason::DueUndoing),
@@ -216,7 +214,7 @@ impl InstanceRecord {
             (rules.is_undoing(self), SkipReason::CopyOfHandler),
             (runs_once && !has_stopped, SkipReason::RunsOnce),
             // It may have paid before its failure.
-            (runs_once && has_stopped && !was_undone, SkipReason::RunsOnce),
+            (runs_once && has_stopped && !self.has_completed_undoing(), SkipReason::RunsOnce),
         ];
         #[rustfmt::skip]
         let row = match rerun {

@@ -64,6 +64,20 @@ impl InstanceRecord {
         self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)
     }
 
+    /// Whether the own handler undoes, and has completed.
+    pub(crate) fn has_completed_undoing(&self) -> bool {
+        let handler = self.handler.as_ref();
+        handler.is_some_and(|it| it.undoes && it.status() == OrchestrationStatus::Completed)
+    }
+
+    /// Returns the id of the handler for which a purge must wait.
+    ///
+    /// A child whose undoing is due keeps its id occupied. Otherwise its parent's retry would find the id free, and pay again.
+    #[doc(hidden)]
+    pub fn handler_before_purge(&self) -> Option<&String> {
+        self.due_handler().filter(|_| self.parent.is_some())
+    }
+
     /// Returns the id of the own handler, while its undoing is due.
     pub(crate) fn due_handler(&self) -> Option<&String> {
         self.handler.as_ref().filter(|it| it.is_due()).map(|it| &it.instance)

@@ -52,7 +52,7 @@ pub(crate) fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffe
     let name = status.name()[..1].to_uppercase() + &status.name()[1..];
     let (reason, is_wanted_state) = match action {
         _ if action.applies_to(status) => return None,
-        Action::Rewind | Action::Reset | Action::Restart => return None,
+        Action::Repair | Action::Rewind | Action::Reset | Action::Restart => return None,
         Action::Purge => (format!("has the status {name} and must end first"), false),
         _ if status.has_ended() => {
             (format!("has already ended with status {name}"), action == Action::Terminate)

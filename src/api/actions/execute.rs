@@ -74,6 +74,9 @@ impl Operation for InstanceAction {
             ActionRequest::Rewind(options) => {
                 done.warnings = api.rewind(hub.id, options.into_wire(id)).await?
             }
+            ActionRequest::Repair(options) => {
+                done.warnings = hub.repair_family(&id, &options).boxed().await?.warnings
+            }
             ActionRequest::Reset(options) => done.warnings = api.reset(&hub, id, options).await?,
             ActionRequest::Restart(options) => {
                 done.output.instance_id =

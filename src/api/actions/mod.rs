@@ -36,6 +36,7 @@ pub(crate) enum Action {
     Purge,
     Reset,
     Cancel,
+    Repair,
 }
 
 deserialize_by_name!(Action);
@@ -60,7 +61,7 @@ pub(crate) struct ActionInfo {
 }
 
 /// In the order of the variants of [`Action`].
-const ACTIONS: [ActionInfo; 9] = [
+const ACTIONS: [ActionInfo; 10] = [
     ActionInfo {
         name: "raise",
         call: Call::RaiseEvent,
@@ -162,16 +163,28 @@ const ACTIONS: [ActionInfo; 9] = [
         confirmation: "The cancel was requested.",
         is_destructive: true,
     },
+    ActionInfo {
+        name: "repair",
+        call: Call::RepairInstance,
+        route: ("POST", Some("repair")),
+        in_job: JobAction::Repair,
+        add_options: FamilyOptions::augment_args,
+        label: "Repair",
+        effect: "Does the next safe thing for {}. Completed children stay untouched.",
+        confirmation: "The repair has done all that it safely can.",
+        is_destructive: false,
+    },
 ];
 
 impl Action {
     /// In the order in which users see them.
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Raise,
         Self::Suspend,
         Self::Resume,
         Self::Cancel,
         Self::Terminate,
+        Self::Repair,
         Self::Rewind,
         Self::Reset,
         Self::Restart,

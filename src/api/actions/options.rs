@@ -27,6 +27,7 @@ pub(crate) enum ActionRequest {
     Purge(PurgeOptions),
     Reset(ResetOptions),
     Cancel(CancelOptions),
+    Repair(FamilyOptions),
 }
 
 impl ActionRequest {
@@ -41,6 +42,7 @@ impl ActionRequest {
             ActionRequest::Purge(_) => Action::Purge,
             ActionRequest::Reset(_) => Action::Reset,
             ActionRequest::Cancel(_) => Action::Cancel,
+            ActionRequest::Repair(_) => Action::Repair,
         }
     }
 }
@@ -89,6 +91,31 @@ impl ResumeOptions {
     pub(crate) fn into_wire(self, instance_id: String) -> wire::ResumeRequest {
         wire::ResumeRequest { instance_id, reason: self.reason.map(Text::from) }
     }
+}
+
+/// Options of the repair of an orchestration and its descendants.
+#[derive(Args, Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schema(as = RepairRequest)]
+pub(crate) struct FamilyOptions {
+    /// Give each instance that its handler has undone a new first turn. All its steps run again.
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) start_over: bool,
+    /// Repeat the last failed steps even if the orchestrator has ended with an error of its own.
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) repeat_failed: bool,
+    /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
+    #[arg(long)]
+    #[serde(default)]
+    pub(crate) shift_timers: bool,
+    /// Reason that the history of each continued instance records.
+    #[arg(long)]
+    pub(crate) reason: Option<String>,
+    /// The field `attempt` of the preview, or of the previous pass. The passes of one attempt try each instance only once.
+    #[arg(skip)]
+    pub(crate) attempt: Option<String>,
 }
 
 #[derive(Args, Clone, Debug, Serialize)]

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
+use crate::api::actions::FamilyOptions;
 use crate::api::endings::waivers::Waiver;
 use crate::api::instances::filter;
 use crate::api::instances::keyed_requests::IdempotencyKey;
@@ -14,7 +15,7 @@ use crate::api::instances::starts::{
     EventRequest, StartRequest, StartedInstance, send_event, start,
 };
 use crate::api::model::{
-    AddedRuns, CreatedJob, JobRequest, SentEvent, ServerScheduleChange, StepRequest,
+    AddedRuns, CreatedJob, JobRequest, RepairReport, SentEvent, ServerScheduleChange, StepRequest,
 };
 use crate::input::payload;
 
@@ -131,6 +132,25 @@ impl Operation for ResendActivities {
         let no_effect = (count == 0)
             .then(|| format!("no activity with the name {} waits for its next attempt", self.name));
         Ok(Done { no_effect, ..Done::new(ResentActivities { count }) })
+    }
+}
+
+/// One pass of the repair of a family.
+pub(crate) struct RepairInstance {
+    pub(crate) id: String,
+    pub(crate) options: FamilyOptions,
+}
+
+impl Operation for RepairInstance {
+    type Output = RepairReport;
+
+    fn call(&self) -> (Call, String) {
+        (Call::RepairInstance, self.id.clone())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<RepairReport>, Status> {
+        let hub = actor.view().await?;
+        Box::pin(hub.repair_family(&self.id, &self.options)).await.map(Done::new)
     }
 }
 

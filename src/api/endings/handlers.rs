@@ -12,8 +12,8 @@ use crate::input::words::exactly;
 use crate::partition::state_machine::VersionGate as _;
 use crate::policy::handlers;
 
-/// The warnings of a repair name this many handlers.
-const NAMED_HANDLERS: usize = 3;
+/// The warning of a repair names the steps of this many handlers.
+const READ_HANDLERS: usize = 3;
 
 /// Up to this number of failed and terminated instances, the search for failed handlers reads all of them.
 const FAILED_READ_MAX: u64 = 500;
@@ -138,25 +138,26 @@ impl HubView {
     }
 
     /// Says what the handlers of earlier ends have done, for the preview of a repair.
-    pub(in crate::api) async fn handler_warnings(&self, handlers: &[String]) -> Vec<String> {
+    pub(in crate::api) async fn handler_warning(&self, handlers: &[String]) -> Option<String> {
         use StepKind::{Activity, Child, EntityCall, EventSent, Signal};
-        let mut warnings = Vec::new();
-        for id in handlers.iter().take(NAMED_HANDLERS) {
+        let first = handlers.first()?;
+        let mut names = BTreeSet::new();
+        for id in handlers.iter().take(READ_HANDLERS) {
             let run = self.execution(id).await.ok();
             let steps = run.iter().flat_map(|run| run.steps()).filter(|step| {
                 step.state != StepState::Failed
                     && matches!(step.kind, Activity | Child | EntityCall | EventSent | Signal)
             });
-            let names = Vec::from_iter(BTreeSet::from_iter(steps.map(|step| step.name.as_str())))
-                .join(", ");
-            let names = if names.is_empty() { names } else { format!(" ({})", excerpt(&names)) };
-            warnings.push(format!(
-                "the steps of the handler {id}{names} stay in effect; if it has undone a step, reset to the first such step"
-            ));
+            names.extend(steps.map(|step| step.name.clone()));
         }
-        if handlers.len() > NAMED_HANDLERS {
-            warnings.push(format!("in all, {} handlers have run", handlers.len()));
-        }
-        warnings
+        let names = Vec::from_iter(names).join(", ");
+        let names = if names.is_empty() { names } else { format!(" ({})", excerpt(&names)) };
+        let whose = match handlers.len() {
+            1 => format!("the handler {first}"),
+            count => format!("{count} handlers, such as {first}"),
+        };
+        Some(format!(
+            "the steps of {whose}{names} stay in effect; if a handler has undone a step, reset to the first such step"
+        ))
     }
 }

@@ -28,7 +28,7 @@ use crate::engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
 use crate::engine::read::{
     GetHead, GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
 };
-use crate::engine::state::entity_id;
+use crate::engine::state::{SkipReason, entity_id};
 use crate::engine::time::nanos;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
 use crate::partition::reader;
@@ -50,6 +50,19 @@ const OWN_TERMINATION_TIMEOUT: Duration = Duration::from_secs(10);
 const TERMINATION_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of purges by filter that run at the same time on this node. Further purges wait.
 pub(crate) const FILTERS_AT_ONCE: usize = 2;
+
+/// The descendant because of which a tree is not purged.
+enum Kept {
+    Active(String),
+    Due { child: String, handler: String },
+}
+
+fn due_child(child: &str, handler: &str) -> Status {
+    ErrorReason::WrongState.error(format!(
+        "instanceId: the undoing of the child {child} is due, and without this child, its parent could repeat its steps; \
+         first repair, waive or purge its handler {handler}"
+    ))
+}
 
 impl Api {
     pub(crate) async fn purge(
@@ -73,15 +86,22 @@ impl Api {
                 if is_orchestration { 0 } else { self.purge_entities(hub, &ids).await? };
             Ok::<_, Status>((entities + self.purge_ids(hub, ids, recursive).await?, true))
         };
+        match &request {
+            Some(Request::InstanceId(id)) => {
+                self.check_due_children(hub, std::slice::from_ref(id)).await?
+            }
+            Some(Request::InstanceBatch(batch)) => {
+                check_id_count("instanceBatch.instanceIds", &batch.instance_ids)?;
+                self.check_due_children(hub, &batch.instance_ids).await?
+            }
+            _ => {}
+        }
         let (count, complete) = match request {
             Some(Request::InstanceId(id)) if !recursive => {
                 (self.purge_one(hub, id, is_orchestration, key).await?, true)
             }
             Some(Request::InstanceId(id)) => by_id(vec![id]).await?,
-            Some(Request::InstanceBatch(batch)) => {
-                check_id_count("instanceBatch.instanceIds", &batch.instance_ids)?;
-                by_id(batch.instance_ids).await?
-            }
+            Some(Request::InstanceBatch(batch)) => by_id(batch.instance_ids).await?,
             Some(Request::PurgeInstanceFilter(filter)) => {
                 self.purge_filter(hub, &filter, recursive).await?
             }
@@ -97,6 +117,22 @@ impl Api {
             deleted_instance_count: i32::try_from(count).unwrap_or(i32::MAX),
             is_complete: Some(complete),
         })
+    }
+
+    /// The engine skips a child whose undoing is due. Whoever names such a child gets the reason instead.
+    async fn check_due_children(&self, hub: HubId, ids: &[String]) -> Result<(), Status> {
+        if !self.has_obstacles(hub) {
+            return Ok(());
+        }
+        for id in ids.iter().filter(|id| !is_entity(id)) {
+            let record = self.record(hub, id).await?.filter(|it| it.is_terminal());
+            if let Some(handler) = record.as_ref().and_then(|it| it.handler_before_purge())
+                && !self.await_news_of(hub, id, handler).await?
+            {
+                return Err(due_child(id, handler));
+            }
+        }
+        Ok(())
     }
 
     /// Gives a worker time for the turn that ends a terminated orchestration (R10.12).
@@ -157,11 +193,12 @@ impl Api {
         let mut count = 0;
         for id in ids {
             let wait_until = Instant::now() + TERMINATION_TIMEOUT;
-            count += self.purge_tree(hub, id.clone(), wait_until).await?.map_err(|child| {
-                ErrorReason::DescendantNotEnded.error(format!(
+            count += self.purge_tree(hub, id.clone(), wait_until).await?.map_err(|kept| match kept {
+                Kept::Active(child) => ErrorReason::DescendantNotEnded.error(format!(
                     "instanceId: {id} has ended, but its descendant {child} has not; wait until it ends or \
                      terminate it, or purge without recursive"
-                ))
+                )),
+                Kept::Due { child, handler } => due_child(&child, &handler),
             })?;
         }
         Ok(count)
@@ -277,8 +314,8 @@ impl Api {
     }
 
     /// Purges an instance and all its descendants (R2.89). Returns the number of purged instances. The number is 0 if
-    /// the instance does not exist or has not ended. If a descendant has not ended, the function purges nothing and
-    /// returns `Ok(Err(id))` with the id of this descendant.
+    /// the instance does not exist or has not ended. If a descendant must stay, the function purges nothing and
+    /// returns `Ok(Err(_))`.
     ///
     /// A recursive termination ends the descendants only after the root, and clients often purge the root at once.
     /// Therefore the function waits for descendants that are being terminated, but at most until `wait_until`.
@@ -287,19 +324,26 @@ impl Api {
         hub: HubId,
         root: String,
         wait_until: Instant,
-    ) -> Result<Result<usize, String>, Status> {
+    ) -> Result<Result<usize, Kept>, Status> {
         match self.read_ended_tree(hub, root, wait_until).await? {
             Ok(levels) => self.purge_levels(hub, levels).await.map(Ok),
-            Err(active) => Ok(Err(active)),
+            Err(kept) => Ok(Err(kept)),
         }
     }
 
-    /// Purges the descendants of an ended instance. Returns `false` and purges nothing if a descendant has not ended.
-    pub(crate) async fn purge_descendants(&self, hub: HubId, root: String) -> Result<bool, Status> {
-        let Ok(levels) = self.read_ended_tree(hub, root, Instant::now()).await? else {
-            return Ok(false);
-        };
-        self.purge_levels(hub, levels.into_iter().skip(1).collect()).await.map(|_| true)
+    /// Purges the descendants of an ended instance. If one of them must stay, purges nothing and returns the reason.
+    pub(crate) async fn purge_descendants(
+        &self,
+        hub: HubId,
+        root: String,
+    ) -> Result<Option<SkipReason>, Status> {
+        match self.read_ended_tree(hub, root, Instant::now()).await? {
+            Ok(levels) => {
+                self.purge_levels(hub, levels.into_iter().skip(1).collect()).await.map(|_| None)
+            }
+            Err(Kept::Active(_)) => Ok(Some(SkipReason::ActiveDescendant)),
+            Err(Kept::Due { .. }) => Ok(Some(SkipReason::DueUndoing)),
+        }
     }
 
     /// Purges the levels of a tree, the deepest level first. Returns the number of purged instances.
@@ -364,14 +408,14 @@ impl Api {
         Ok(nodes.iter().any(|it| !it.children.is_empty() || it.earlier.is_some()))
     }
 
-    /// Returns the levels of a tree, the root first. Returns no levels if the root has not ended, and the id of a
-    /// descendant that has not ended as the inner error.
+    /// Returns the levels of a tree, the root first. Returns no levels if the root has not ended, and a
+    /// descendant that must stay as the inner error.
     async fn read_ended_tree(
         &self,
         hub: HubId,
         root: String,
         wait_until: Instant,
-    ) -> Result<Result<Vec<Vec<PurgeTarget>>, String>, Status> {
+    ) -> Result<Result<Vec<Vec<PurgeTarget>>, Kept>, Status> {
         let mut levels: Vec<Vec<PurgeTarget>> = Vec::new();
         let mut known = BTreeSet::new();
         // Ids of the instances that will be terminated because an ancestor is being terminated recursively.
@@ -392,7 +436,7 @@ impl Api {
                     return Ok(Ok(levels));
                 }
                 if !node.terminating || began >= wait_until {
-                    return Ok(Err(node.target.instance.clone()));
+                    return Ok(Err(Kept::Active(node.target.instance.clone())));
                 }
                 must_wait = true;
             }
@@ -402,6 +446,12 @@ impl Api {
             }
             let (mut targets, mut next_level) = (Vec::new(), Vec::new());
             for node in nodes.into_iter().filter(|it| known.insert(it.target.instance.clone())) {
+                if let Some(handler) = node.due_handler.filter(|_| node.parent.is_some())
+                    && self.has_obstacles(hub)
+                    && !self.await_news_of(hub, &node.target.instance, &handler).await?
+                {
+                    return Ok(Err(Kept::Due { child: node.target.instance, handler }));
+                }
                 if node.terminating {
                     terminated.extend(node.children.iter().map(|child| child.instance.clone()));
                 }

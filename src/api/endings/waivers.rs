@@ -135,7 +135,7 @@ impl Api {
     }
 
     /// Returns an orchestration and then its ancestors, as far as they exist.
-    async fn line_of_ancestors(
+    pub(crate) async fn line_of_ancestors(
         &self,
         hub: HubId,
         instance: &str,

@@ -70,11 +70,15 @@ pub(crate) struct JobRequest {
     #[serde(default, deserialize_with = "payload::text_or_json")]
     #[arg(skip)]
     pub(crate) payload: Option<String>,
-    /// For rewind: repeats the last failed steps even if the orchestrator has ended with an error of its own.
+    /// For repair: gives each instance that its handler has undone a new first turn.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long)]
+    pub(crate) start_over: bool,
+    /// For repair and rewind: repeats the last failed steps even if the orchestrator has ended with an error of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
     pub(crate) repeat_failed: bool,
-    /// For rewind and reset: moves the open timers by the time since the end of each instance.
+    /// For repair, rewind and reset: moves the open timers by the time since the end of each instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
     pub(crate) shift_timers: bool,
@@ -116,6 +120,13 @@ impl JobRequest {
             },
             ActionRequest::Rewind(it) => JobRequest {
                 payload: it.reason,
+                repeat_failed: it.repeat_failed,
+                shift_timers: it.shift_timers,
+                ..job
+            },
+            ActionRequest::Repair(it) => JobRequest {
+                payload: it.reason,
+                start_over: it.start_over,
                 repeat_failed: it.repeat_failed,
                 shift_timers: it.shift_timers,
                 ..job
@@ -163,6 +174,9 @@ impl HubView {
         self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
         self.grace_of(request)?;
+        if request.action == Action::Repair {
+            self.api.check_family_repairs()?;
+        }
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
                 format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")
@@ -175,6 +189,9 @@ impl HubView {
             }
             _ if request.no_handler && request.action != Action::Terminate => {
                 "noHandler: only the action terminate has this option".to_owned()
+            }
+            _ if request.start_over && request.action != Action::Repair => {
+                "startOver: only the action repair has this option".to_owned()
             }
             _ if bytes > PAYLOAD_BYTES => format!(
                 "payload: has {bytes} bytes, the limit for a job is {PAYLOAD_BYTES}; send less data"
@@ -213,6 +230,7 @@ impl HubView {
             options: Some(request.stored_options()?).filter(|it| *it != Default::default()),
             grace: self.grace_of(request)?,
             no_handler: request.no_handler,
+            starts_over: request.start_over,
         })
     }
 }

@@ -7,6 +7,7 @@
 //! - [`view`]: the dry run, the creation, the progress, and the changes of the state;
 //! - [`runner`]: the task that executes the jobs.
 
+mod families;
 pub(crate) mod job_request;
 pub(crate) mod runner;
 pub(crate) mod view;

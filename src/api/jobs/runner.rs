@@ -13,13 +13,14 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::families::VisitedMatches;
 use crate::api::admission::admission_class;
 use crate::api::model::SECOND;
 use crate::api::{Api, propose, propose_admitted, read_partition};
 use crate::clock::Clock;
 use crate::engine::command::{AdvanceJob, SetJobState};
 use crate::engine::read::{self, GetJobs, ListInstances};
-use crate::engine::state::{JobAction, JobRecord, JobSpec, JobState, SkippedInstance};
+use crate::engine::state::{JobAction, JobRecord, JobSpec, JobState, SkipReason, SkippedInstance};
 use crate::engine::{Command, HubId, Reply};
 use crate::partition::leads;
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
@@ -67,9 +68,9 @@ impl Api {
     /// before `run_jobs` notices the pause.
     async fn run_job(self, clock: Clock, hub: HubId, number: u32) {
         let mut unfinished: VecDeque<Partition> = self.0.partitions.all().iter().cloned().collect();
-        let mut last_warning = None::<Instant>;
+        let (mut last_warning, mut families) = (None::<Instant>, VisitedMatches::new());
         loop {
-            let pause = self.run_step(&clock, hub, number, &mut unfinished).boxed().await.unwrap_or_else(|status| {
+            let pause = self.run_step(&clock, hub, number, &mut unfinished, &mut families).boxed().await.unwrap_or_else(|status| {
                 if last_warning.is_none_or(|time| time.elapsed() > 60 * RETRY_PAUSE) {
                     last_warning = Some(Instant::now());
                     let (hub, reason) = (self.0.dispatch.hub_name(hub), status.message());
@@ -88,6 +89,7 @@ impl Api {
         hub: HubId,
         number: u32,
         unfinished: &mut VecDeque<Partition>,
+        families: &mut VisitedMatches,
     ) -> Result<Duration, Status> {
         let began = Instant::now();
         let job = self.job_record(hub, number).await?;
@@ -108,7 +110,7 @@ impl Api {
         };
         // The partition moves to the end even if the step fails, so that it cannot block the other partitions.
         unfinished.rotate_left(1);
-        let (visited, is_finished) = self.advance(&partition, &job).await?;
+        let (visited, is_finished) = self.advance(&partition, &job, families).await?;
         if is_finished {
             unfinished.pop_back();
         }
@@ -125,6 +127,7 @@ impl Api {
         &self,
         partition: &Partition,
         job: &JobRecord,
+        families: &mut VisitedMatches,
     ) -> Result<(usize, bool), Status> {
         let (mut spec, number, hub) = (job.spec.clone(), job.number, job.spec.filter.hub);
         let mut stored = read_partition(partition, GetJobs { hub, number: Some(number) }).await?;
@@ -143,24 +146,27 @@ impl Api {
         slice.cursors.retain(|target| {
             !job.has_visited(target, |count| partition_of(hub, &target.instance, count).0)
         });
-        // Descendants can belong to other partitions, so `AdvanceJob` cannot purge them. A repeated purge does no harm.
-        let mut with_active_descendants = Vec::new();
-        if spec.action() == JobAction::Purge && spec.recursive {
-            for target in &slice.cursors {
-                if !self.purge_descendants(hub, target.instance.clone()).await? {
-                    with_active_descendants.push(target.instance.clone());
-                }
-            }
-        }
         let repairs = matches!(spec.action(), JobAction::Reset | JobAction::Rewind);
+        let (visited, mut repaired) = (slice.cursors.len(), 0);
         let targets = slice.cursors.iter().map(|it| it.instance.clone()).collect();
-        let refused = match spec.action() {
+        let mut refused = match spec.action() {
             JobAction::Restart => self.refused_restarts(hub, targets, false).await?,
             JobAction::RestartWithNewId => self.refused_restarts(hub, targets, true).await?,
+            JobAction::Purge if spec.recursive => self.purge_below(hub, targets).await?,
+            JobAction::Repair => {
+                let skipped;
+                (repaired, skipped) = self.repair_families(job, targets, families).await?;
+                // The partition only notes the skipped targets.
+                slice
+                    .cursors
+                    .retain(|target| skipped.iter().any(|it| it.instance == target.instance));
+                skipped
+            }
             _ if repairs => self.prepare_repairs(&mut spec, targets).await?,
             _ => Vec::new(),
         };
-        let visited = slice.cursors.len();
+        let active = refused.extract_if(.., |it| it.reason() == SkipReason::ActiveDescendant);
+        let with_active_descendants = active.map(|it| it.instance).collect();
         let policy = self.0.settings.policy.get();
         let command = Command::AdvanceJob(AdvanceJob {
             number,
@@ -172,6 +178,7 @@ impl Api {
             repairs,
             refused,
             marks_instances: true,
+            repaired,
             id_length: policy.instance_id_length as u32,
         });
         let class = admission_class(&command);
@@ -179,6 +186,21 @@ impl Api {
             propose_admitted(partition, partition.encode(command, &policy.limits.engine), class)
                 .await?;
         Ok((visited, reply == Reply::Progress { done: true }))
+    }
+
+    /// Descendants can belong to other partitions, so `AdvanceJob` cannot purge them. A repeated purge does no harm. Returns the
+    /// targets that must stay.
+    async fn purge_below(
+        &self,
+        hub: HubId,
+        targets: Vec<String>,
+    ) -> Result<Vec<SkippedInstance>, Status> {
+        let mut kept = Vec::new();
+        for instance in targets {
+            let reason = self.purge_descendants(hub, instance.clone()).await?;
+            kept.extend(reason.map(|it| SkippedInstance { instance, reason: it.into() }));
+        }
+        Ok(kept)
     }
 
     /// A partition cannot see the descendants of its targets. So this node asks them, completes the options in `spec`, and

@@ -14,7 +14,7 @@ use crate::api::instances::filter;
 use crate::api::instances::list::StateDetail;
 use crate::api::model::{
     Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, InstanceStatus, JobRequest,
-    StatusCounts, Time,
+    RepairReport, StatusCounts, Time,
 };
 use crate::api::pages::PAGE_MAX;
 use crate::api::repairs::advice;
@@ -73,6 +73,9 @@ pub(crate) struct DryRun {
     pub(crate) refused_instances: Vec<Skipped>,
     /// What the job would do to the steps of the checked instances.
     pub(crate) steps: Vec<AffectedSteps>,
+    /// For the action `repair`: what its pass would do in the families of the checked instances.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) repair: Option<RepairReport>,
     /// The first ten matches.
     pub(crate) examples: Vec<Instance>,
     /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
@@ -151,7 +154,16 @@ impl HubView {
         let (mut found, mut targets) = self.count_matches(request).await?;
         found.notes.splice(..0, self.filter_notes(&request.q, found.matches.total() == 0).await);
         let options = self.api.complete_options(self.id, request.stored_options()?).await?;
+        let are_all_checked = targets.len() <= CHECKED_MAX;
         targets.truncate(CHECKED_MAX);
+        if request.action == Action::Repair {
+            let spec = self.job_spec(request, self.job_filter(&request.q, found.as_of)?)?;
+            found.checked = targets.len() as u64;
+            let report = Box::pin(self.api.plan_families(&spec, targets)).await?;
+            (found.affected, found.repair) = (report.changes.into(), Some(report));
+            found.is_exact &= are_all_checked;
+            return Ok(found);
+        }
         if request.action == Action::Restart && self.api.has_obstacles(self.id) {
             found.checked = targets.len() as u64;
             for it in self.api.refused_restarts(self.id, targets, request.new_id).await? {
@@ -172,7 +184,7 @@ impl HubView {
                 Err(reason) => found.refuse(instance_id, reason),
             }
         }
-        found.notes.extend(Box::pin(self.handler_warnings(&all.hazards.handlers)).await);
+        found.notes.extend(Box::pin(self.handler_warning(&all.hazards.handlers)).await);
         found.notes.extend(advice::warnings(&all, request.shift_timers));
         found.steps = affected_steps("", all.steps());
         Ok(found)
@@ -417,7 +429,8 @@ fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
     }
 }
 
-fn skip_text(reason: SkipReason) -> &'static str {
+/// One or two short sentences, without ids.
+pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
     match reason {
         SkipReason::WrongStatus => "The status of the instance does not allow this action.",
         SkipReason::InboxFull => {
@@ -462,6 +475,13 @@ fn skip_text(reason: SkipReason) -> &'static str {
         }
         SkipReason::NoSuchEvent => {
             "An event to drop is not among the external events from the step on."
+        }
+        SkipReason::OpenStep => "The instance has an open activity, entity call or lock.",
+        SkipReason::NeedsPerson => {
+            "The instance, or a descendant, needs a person. The preview of its repair says why."
+        }
+        SkipReason::NeedsStartOver => {
+            "The instance, or a descendant, was undone, and can only start over."
         }
         SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
     }

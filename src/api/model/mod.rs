@@ -43,6 +43,8 @@ pub(crate) use super::instances::steps::*;
 pub(crate) use super::instances::view::*;
 pub(crate) use super::jobs::job_request::*;
 pub(crate) use super::jobs::view::*;
+pub(crate) use super::repairs::effects::*;
+pub(crate) use super::repairs::report::*;
 pub(crate) use super::repairs::step_control::*;
 pub(crate) use super::repairs::view::*;
 pub(crate) use super::schedules::of_sdks::*;

@@ -4,7 +4,7 @@
 
 use crate::engine::Rejection;
 use crate::engine::repair::{
-    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepKind, StepRef, UndoneBy,
+    Compensation, Preview, PreviewRefusal, StepEffect, StepGroup, StepKind, StepRef,
 };
 use crate::engine::state::SkipReason;
 use crate::input::shell::instance_command;
@@ -48,6 +48,8 @@ pub(crate) fn refusal(
     let list_steps = instance_command("steps", instance, &format!("--task-hub {hub}"));
     let preview_reset =
         instance_command("reset", instance, &format!("--to {number} --dry-run --task-hub {hub}"));
+    let preview_repair =
+        instance_command("repair", root, &format!("--start-over --dry-run --task-hub {hub}"));
     let subject =
         if instance == root { "it".to_owned() } else { format!("its descendant {instance}") };
     let problem = match reason {
@@ -92,12 +94,14 @@ pub(crate) fn refusal(
         SkipReason::Cancelling => "it is being cancelled or undone; wait for its end".to_owned(),
         SkipReason::Undone => {
             let undone = preview.undone.clone().unwrap_or_default();
-            let whole = if undone.parent.is_empty() { instance } else { &undone.parent };
+            let advice = match undone.is_complete {
+                true => "let it start over instead",
+                false => "the handler has not completed, so repair the handler first, or waive it",
+            };
             format!(
-                "{subject} was undone by its handler {}, and a rewind would take the undone steps as done; {}; see: {}",
-                undone.instance,
-                advice_after_undoing(&undone),
-                instance_command("steps", whole, &format!("--task-hub {hub}"))
+                "{subject} was undone by its handler {}, and a rewind would take the undone steps as done; {advice}; see: \
+                 {preview_repair}",
+                undone.instance
             )
         }
         SkipReason::UndoneAncestor => {
@@ -115,8 +119,8 @@ pub(crate) fn refusal(
             let handler = preview.undone.clone().unwrap_or_default().instance;
             format!(
                 "{subject} is not undone, because its handler {handler} has not completed, so a step could take effect twice; \
-                 repair the handler, or waive it if a person has settled the matter (the id {instance} works for that too); see: {}",
-                instance_command("get", &handler, &format!("--task-hub {hub}"))
+                 repair the handler, or waive it if a person has settled the matter (the id {instance} works for that too); see: \
+                 {preview_repair}"
             )
         }
         SkipReason::Waived => {
@@ -154,19 +158,6 @@ pub(crate) fn refusal(
     Some(format!("orchestration instance cannot be {verb}: {root}; {problem}"))
 }
 
-/// A restart repeats all steps, so it is right only if all of them were undone.
-fn advice_after_undoing(undone: &UndoneBy) -> String {
-    match undone {
-        UndoneBy { is_complete: false, .. } => {
-            "the handler has not completed, so repair the handler first, or waive it".to_owned()
-        }
-        UndoneBy { parent, .. } if parent.is_empty() => "restart the instance instead".to_owned(),
-        UndoneBy { parent, .. } => format!(
-            "the steps of its parent stay in effect, so reset {parent} to the step of this child"
-        ),
-    }
-}
-
 /// Returns the warnings that follow from the steps of a safe repair. `shifts_timers` is the repair's option.
 pub(crate) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     if preview.refusal.is_some() {
@@ -188,9 +179,16 @@ pub(crate) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
         ));
     }
     if let failed @ [first, ..] = &preview.hazards.kept_failures[..] {
+        let advice = match first.kind() {
+            // A reset to a child would repeat its later siblings too.
+            StepKind::Child => {
+                "to continue a failed child, use `durahub instance repair`".to_owned()
+            }
+            _ => format!("to repeat that step, reset to step {}", first.number),
+        };
         warnings.push(format!(
-            "the orchestrator gets the failure or the termination of {}, and may undo its work; to repeat that step, reset to step {}",
-            names(failed), first.number
+            "the orchestrator gets the failure or the termination of {}, and may undo its work; {advice}",
+            names(failed)
         ));
     }
     if let late @ [first, ..] = &preview.hazards.timed_out[..] {

@@ -20,7 +20,7 @@ use crate::partition::reader;
 use crate::partition::state_machine::VersionGate as _;
 
 /// Number of children that a preview reads at the same time.
-const READS_AT_ONCE: usize = 16;
+pub(super) const READS_AT_ONCE: usize = 16;
 
 /// A rewind or a reset, as its user has requested it.
 #[derive(Clone, Default)]
@@ -240,7 +240,7 @@ impl Api {
             && let Some(view) = self.known_view(&self.0.dispatch.hub_name(hub))
         {
             let of_handlers =
-                Box::pin(view.handler_warnings(&checked.preview.hazards.handlers)).await;
+                Box::pin(view.handler_warning(&checked.preview.hazards.handlers)).await;
             warnings.splice(..0, of_handlers);
             let rules = view.end_rules();
             if rules.on_cancel.len() + rules.on_failure.len() > 0
@@ -259,7 +259,7 @@ impl Api {
             && answer.has_result
         {
             let remedy = if answer.status() == OrchestrationStatus::Failed {
-                "; consider a repair of the parent"
+                "; unlike this, `durahub instance repair` lets the parent take the failure back"
             } else {
                 ""
             };

@@ -4,6 +4,7 @@ use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
 use super::advice::{self, Attempt};
+use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
 use crate::engine::command::{RepairOptions, Restart, Start};
 use crate::engine::read::GetState;
@@ -12,6 +13,22 @@ use crate::engine::state::{SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 const LOG_TARGET: &str = "durahub::api::restart";
+
+impl HubView {
+    /// Only the refusal of the preview is set.
+    pub(crate) async fn preview_restart(
+        &self,
+        id: &str,
+        undoes_anyway: bool,
+    ) -> Result<RepairPreview, Status> {
+        let preview = self.api.check_restart(self.id, id, false, undoes_anyway).await?;
+        Ok(RepairPreview {
+            refusal: advice::refusal(&self.name, id, Attempt::Restart, &preview),
+            obstacle: Obstacle::of(&preview),
+            ..Default::default()
+        })
+    }
+}
 
 impl Api {
     pub(crate) async fn restart(

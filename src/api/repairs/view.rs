@@ -42,9 +42,28 @@ pub(crate) struct RepairPreview {
     /// Instance ids of the handlers that have run for the instance, or for an affected descendant. At most 1,000.
     #[serde(default)]
     pub(crate) handlers: Vec<String>,
-    /// Whether the option `undoAnyway` would lift the refusal.
+    /// The cause of the refusal, for the dashboard's buttons.
     #[serde(skip)]
-    pub(crate) needs_undo_anyway: bool,
+    pub(crate) obstacle: Option<Obstacle>,
+}
+
+/// Why a repair is refused.
+#[derive(Clone, Debug)]
+pub(crate) struct Obstacle {
+    pub(crate) reason: SkipReason,
+    /// The repaired orchestration, or the relative that is the cause.
+    pub(crate) instance: String,
+}
+
+impl Obstacle {
+    pub(super) fn of(preview: &repair::Preview) -> Option<Obstacle> {
+        let refusal = preview.refusal.as_ref()?;
+        let instance = match (refusal.reason, &preview.undone) {
+            (SkipReason::UndoneAncestor, Some(ancestor)) => &ancestor.instance,
+            _ => &refusal.instance,
+        };
+        Some(Obstacle { reason: refusal.reason, instance: instance.clone() })
+    }
 }
 
 /// Checks the options of a repair. Refuses one that the repair would ignore.
@@ -89,6 +108,16 @@ pub(crate) struct AffectedSteps {
     pub(crate) step: u32,
     /// Explanation for people. The wording can change.
     pub(crate) text: String,
+    /// The beginning of `text`, which names the steps. The wording can change.
+    #[serde(default)]
+    pub(crate) label: String,
+}
+
+impl AffectedSteps {
+    /// An older server sends no label.
+    pub(crate) fn label(&self) -> &str {
+        if self.label.is_empty() { &self.name } else { &self.label }
+    }
 }
 
 /// `runsAgain`: a completed step runs again if the orchestrator reaches it. `startsAgain`: a purged or terminated child
@@ -96,7 +125,7 @@ pub(crate) struct AffectedSteps {
 /// leaves the history without having completed. `arrivesAgain`: an external event. `releasesLocks`: a lock.
 /// `dropped`: an external event does not arrive again. `firesAtOnce`: a timer is overdue. `staysFailed`: only the option
 /// `repeatFailed` repeats this step.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepEffect {
     RunsAgain,
@@ -165,6 +194,7 @@ pub(crate) fn affected_steps(root: &str, groups: Vec<StepGroup>) -> Vec<Affected
         };
         AffectedSteps {
             text: format!("{steps} {words}."),
+            label: steps,
             effect,
             kind: group.kind().into(),
             name: group.name,
@@ -189,9 +219,8 @@ impl HubView {
             self.api.complete_options(self.id, stored_options(options, step.is_some())?).await?;
         let check = self.api.check_repair(self.id, id, step.as_ref(), stored, options.undo_anyway);
         let checked = Box::pin(check).await?;
-        let reason = checked.preview.refusal.as_ref().map(|it| it.reason);
         Ok(RepairPreview {
-            needs_undo_anyway: reason == Some(SkipReason::OutdatedHandler),
+            obstacle: Obstacle::of(&checked.preview),
             refusal: advice::refusal(&self.name, id, Attempt::of(step.as_ref()), &checked.preview),
             steps: affected_steps(id, checked.preview.steps()),
             warnings: self.api.repair_warnings(self.id, id, &checked).await,

@@ -36,7 +36,7 @@ pub(in crate::cli) struct ListArgs {
     /// Filter in the language of the dashboard, such as 'status:failed ended:-1h'. An instance must match all words:
     /// status:failed,terminated name:Order* error:TimeoutError message:credit created:today
     /// ended:2026-01-31..2026-02-02 id:order-* tag:tenant=acme version:2 root:yes parent:order-7 idle:10m held:yes
-    /// retrying:yes step:charge cause:deadline due:yes job:3 custom:stage=approved. Commas separate alternatives, * stands for any
+    /// retrying:yes step:charge cause:deadline due:yes handler:no job:3 custom:stage=approved. Commas separate alternatives, * stands for any
     /// text, and a text in quotes means exactly this text.
     #[arg(value_name = "FILTER")]
     words: Vec<String>,

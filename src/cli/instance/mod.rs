@@ -7,6 +7,7 @@
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
 //! - [`read`]: get, wait;
+//! - [`family`]: the repair of a whole family;
 //! - [`repair`]: steps, executions, rewind, reset, step;
 //! - [`history`]: the events of an instance.
 //!
@@ -14,6 +15,7 @@
 //! refuses an `--input` that is not JSON. For `--input-file` it only warns, because a worker can also use another format.
 
 mod change;
+mod family;
 mod history;
 mod list;
 mod purge;
@@ -40,8 +42,9 @@ use crate::api::actions::{
 };
 use crate::input::words::key_and_value;
 
+pub(super) use family::report_text;
 pub(super) use read::Reconnect;
-pub(super) use repair::Repairs;
+pub(super) use repair::{Repairs, step_lines};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InstanceCommand {
@@ -110,6 +113,12 @@ pub(super) enum InstanceCommand {
     Resume(ActionArgs<ResumeOptions>),
     /// Run an ended instance again with the same input, and print its id.
     Restart(ActionArgs<RestartOptions>),
+    /// Do the next safe thing for an instance and its failed descendants, and say what is left.
+    ///
+    /// A failed instance continues from its failed step. If its undoing is due, its handler runs again. With --start-over, an
+    /// instance that was undone runs again from its beginning. Completed children stay untouched. The command waits for the
+    /// handlers. After an interruption, the same command continues.
+    Repair(family::RepairArgs),
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
     ///
     /// The server refuses if new steps, such as a refund, have followed the failure, or if a handler with --undoes has begun a step.
@@ -300,12 +309,15 @@ fn statuses(names: &[StatusName]) -> Vec<i32> {
 
 impl ChangesData for InstanceCommand {
     fn changes_data(&self) -> bool {
-        use InstanceCommand::{Executions, Get, History, List, Reset, Rewind, Step, Steps, Wait};
+        use InstanceCommand::{
+            Executions, Get, History, List, Repair, Reset, Rewind, Step, Steps, Wait,
+        };
         match self {
             Get { .. } | List(_) | Wait { .. } | History(_) | Steps { .. } | Executions { .. } => {
                 false
             }
-            Rewind(repair::RewindArgs { dry_run, .. })
+            Repair(family::RepairArgs { dry_run, .. })
+            | Rewind(repair::RewindArgs { dry_run, .. })
             | Step(repair::StepArgs { dry_run, .. })
             | Reset(repair::ResetArgs { dry_run, .. }) => !dry_run,
             _ => true,
@@ -322,6 +334,7 @@ impl InstanceCommand {
             InstanceCommand::Suspend(args) => &args.id,
             InstanceCommand::Resume(args) => &args.id,
             InstanceCommand::Restart(args) => &args.id,
+            InstanceCommand::Repair(args) => &args.action.id,
             InstanceCommand::Rewind(args) => &args.action.id,
             _ => return false,
         };
@@ -396,6 +409,7 @@ async fn execute(
         InstanceCommand::Waive { id } => target(id).waive().await,
         InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
         InstanceCommand::Executions { id } => repairs.executions(id).await,
+        InstanceCommand::Repair(args) => family::run(connection, server, args).await,
         InstanceCommand::Reset(args) => repairs.reset(args).await,
         InstanceCommand::Step(args) => repairs.control_step(args).await,
         InstanceCommand::Rewind(args) => repairs.rewind(rpc.clone(), args).await,

@@ -9,7 +9,10 @@ use serde_json::json;
 
 use super::ActionArgs;
 use crate::api::actions::{ResetOptions, RewindOptions};
-use crate::api::model::{ExecutionInfo, Items, RepairPreview, Step, StepKind, StepState};
+use crate::api::model::{
+    AffectedSteps, EffectLine, ExecutionInfo, Items, RepairPreview, Step, StepKind, StepState,
+    effect_lines,
+};
 use crate::cli::connect::{Connection, Output, Rpc};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::json::{self, cell, parse};
@@ -113,8 +116,13 @@ fn step_row(step: &Step) -> [String; 6] {
     ]
 }
 
-fn step_lines(preview: &RepairPreview) -> String {
-    preview.steps.iter().map(|it| output::escape_controls(&it.text) + "\n").collect()
+/// One line for each kind of effect. A repeated side effect comes first, and has a mark.
+pub(in crate::cli) fn step_lines(steps: &[AffectedSteps]) -> String {
+    let line = |it: EffectLine| {
+        let mark = if it.is_repeat { "REPEATS: " } else { "" };
+        format!("{mark}{}\n", output::escape_controls(&it.text))
+    };
+    effect_lines(steps).into_iter().map(line).collect()
 }
 
 /// A client for the steps and the repairs of instances.
@@ -210,7 +218,7 @@ impl Repairs {
             Output::Json => json::print(preview)?,
             Output::Table if !refusal.is_empty() => {}
             Output::Table if preview.steps.is_empty() => output::print(without_steps)?,
-            Output::Table => output::print(&step_lines(preview))?,
+            Output::Table => output::print(&step_lines(&preview.steps))?,
         }
         if self.output == Output::Table {
             for warning in &preview.warnings {
@@ -249,7 +257,7 @@ impl Repairs {
         match self.output {
             Output::Table => output::print(&format!(
                 "{}{}: rewound\n",
-                step_lines(&preview),
+                step_lines(&preview.steps),
                 output::escape_controls(&id)
             )),
             Output::Json => output::print_json(&json!({ "instanceId": id })),
@@ -289,7 +297,7 @@ impl Repairs {
                 .because(ErrorReason::RepairRefused)
                 .into());
         }
-        preview.steps.iter().for_each(|it| output::progress(&it.text));
+        step_lines(&preview.steps).lines().for_each(output::progress);
         preview.warnings.iter().for_each(|warning| output::note(warning));
         if let Some(number) = preview.step {
             request.step = number.to_string();

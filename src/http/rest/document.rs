@@ -135,9 +135,8 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         ),
         "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
         "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
-        "repeatFailed" => (json!({ "type": "boolean" }), "The option of a rewind."),
-        "shiftTimers" | "undoAnyway" => {
-            (json!({ "type": "boolean" }), "The option of a rewind or a reset.")
+        "startOver" | "repeatFailed" | "shiftTimers" | "undoAnyway" => {
+            (json!({ "type": "boolean" }), "The option of the change that this request shows.")
         }
         "dropEvents" => (text, "The option of a reset, with commas between its entries."),
         "onlyIfMissing" => (json!({ "type": "boolean" }), "Fails with 409 if the name is in use."),

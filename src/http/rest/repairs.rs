@@ -7,18 +7,49 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::actions::{ActionRequest, ResetOptions};
-use crate::api::changes::{ControlStep, ResendActivities, ResentActivities, WaiveHandler};
-use crate::api::model::{ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest};
+use crate::api::actions::{ActionRequest, FamilyOptions, ResetOptions};
+use crate::api::changes::{
+    ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler,
+};
+use crate::api::model::{
+    ExecutionInfo, Items, RepairOptions, RepairPreview, RepairReport, StepRequest,
+};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
+        .routes(routes!(plan_repair, repair_orchestration))
         .routes(routes!(preview_repair))
         .routes(routes!(reset_orchestration))
         .routes(routes!(waive_handler))
         .routes(routes!(control_step))
         .routes(routes!(resend_activities))
         .routes(routes!(list_executions))
+}
+
+/// Shows what the repair of an orchestration and its descendants would do.
+///
+/// The request changes nothing.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/repair", tag = "Orchestrations",
+    params(("startOver", Query), ("repeatFailed", Query), ("shiftTimers", Query)),
+    responses((status = 200, body = RepairReport)))]
+async fn plan_repair(request: ApiRequest) -> Answer<RepairReport> {
+    let options = FamilyOptions {
+        start_over: request.switch("startOver")?,
+        repeat_failed: request.switch("repeatFailed")?,
+        shift_timers: request.switch("shiftTimers")?,
+        ..Default::default()
+    };
+    let hub = request.hub().await?;
+    Ok(Json(Box::pin(hub.plan_repair(&request.id(), &options)).await?))
+}
+
+/// Does the next safe thing for an orchestration and its failed descendants, and says what is left.
+///
+/// The request makes one pass. While the answer has `isWaiting`, handlers must finish first, so repeat the request with its `attempt`.
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/repair", tag = "Orchestrations",
+    request_body = FamilyOptions, responses((status = 200, body = RepairReport)))]
+async fn repair_orchestration(request: ApiRequest) -> Answer<RepairReport> {
+    Ok(Json(request.apply(RepairInstance { id: request.id(), options: request.json()? }).await?))
 }
 
 /// Shows what a rewind or a reset would do.

@@ -58,6 +58,7 @@ mod repartition;
 mod retention;
 mod retries;
 mod runbook;
+mod undoings;
 mod upgrade;
 
 /// A number from an environment variable.

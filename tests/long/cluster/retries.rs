@@ -20,7 +20,7 @@ use super::command_sets::wait_for_confirmed_set;
 const RULE: [&str; 7] = ["hub", "limit", "default", "--activity", "*", "--retry-for", "1d"];
 
 /// Runs a command for the gateway of the first node.
-fn durahub(cluster: &Cluster, args: &[&str]) -> Output {
+pub(super) fn durahub(cluster: &Cluster, args: &[&str]) -> Output {
     let mut command = Command::new(harness::binary());
     command.args(args).args(["--endpoint", &cluster.node(1).addresses.grpc.to_string()]);
     output_time(CLUSTER_LIMIT, &mut command).expect("the command runs")

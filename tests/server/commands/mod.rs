@@ -13,6 +13,7 @@ mod encrypted_backups;
 mod endpoints;
 mod entities;
 mod events;
+mod families;
 mod forms;
 mod health;
 mod hub_files;

@@ -84,7 +84,7 @@ async fn a_preview_names_a_terminated_child_whether_or_not_its_parent_has_heard_
         preview_has(
             &server,
             "reset a --to mail",
-            &["termination of shipment (step 0)", "reset to step 0"],
+            &["termination of shipment (step 0)", "instance repair"],
         )
         .await;
     }

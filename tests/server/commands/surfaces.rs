@@ -50,6 +50,8 @@ instance resume              | resume_orchestration               | /resume?id=a
 instance cancel              | cancel_orchestration               | /cancel?id=a
 instance terminate           | terminate_orchestration            | /terminate?id=a
 instance restart             | restart_orchestration              | /restart?id=a
+instance repair              | repair_orchestration               | /repair?id=a
+instance repair --dry-run    | plan_repair                        | /repair?id=a
 instance rewind              | rewind_orchestration               | /rewind?id=a
 instance reset               | reset_orchestration                | /reset?id=a
 instance reset --dry-run     | preview_repair                     | /reset?id=a&to=0

@@ -120,7 +120,7 @@ async fn no_caller_rewinds_an_undone_order_and_a_reset_names_the_old_keys() {
     client.start("a", "Order", "").await;
     let handler = fail_and_refund(&server, &mut worker, "a").await;
 
-    line(&server, "instance rewind a --yes").await.code(4).says(&handler).says("restart");
+    line(&server, "instance rewind a --yes").await.code(4).says(&handler).says("--start-over");
     Request::new("POST /orchestrations/a/rewind", json!({}))
         .send(server.addresses.http)
         .await
@@ -147,7 +147,7 @@ async fn nobody_is_advised_to_restart_if_only_a_child_was_undone() {
     answer(&mut worker, "trip", vec![fail(2, failure("TaskFailedError", ""))]).await;
     for id in ["trip", "a"] {
         let refused = line(&server, &format!("instance rewind {id}")).await;
-        assert!(!refused.code(4).says("reset trip").err.contains("restart"));
+        assert!(!refused.code(4).says(&format!("repair {id}")).err.contains("restart"));
     }
 }
 

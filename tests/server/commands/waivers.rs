@@ -118,7 +118,7 @@ async fn a_terminated_undoing_is_counted_and_kept_until_its_waiver() {
 }
 
 #[tokio::test]
-async fn no_repair_of_an_ancestor_repeats_a_child_even_after_its_purge() {
+async fn no_repair_of_an_ancestor_repeats_a_child_and_no_purge_frees_its_id() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("trip", "Trip", "").await;
@@ -126,14 +126,14 @@ async fn no_repair_of_an_ancestor_repeats_a_child_even_after_its_purge() {
     let handler = leave_due(&server, &mut worker, "a").await;
     answer(&mut worker, "trip", vec![fail(2, failure("TaskFailedError", ""))]).await;
 
-    for is_purged in [false, true] {
-        if is_purged {
-            line(&server, "instance purge a").await.code(0);
-        }
-        for repair in ["restart trip", "reset trip --to 0 --yes", "rewind trip"] {
-            let refused = line(&server, &format!("instance {repair}")).await;
-            refused.code(4).says("descendant a").says(&handler);
-        }
+    client.wait("trip").await;
+    for purge in ["a", "trip --recursive"] {
+        let refused = line(&server, &format!("instance purge {purge}")).await;
+        refused.code(4).says("the child a is due").says(&handler);
+    }
+    for repair in ["restart trip", "reset trip --to 0 --yes", "rewind trip"] {
+        let refused = line(&server, &format!("instance {repair}")).await;
+        refused.code(4).says("descendant a").says(&handler);
     }
     line(&server, "job create restart id:trip --yes").await.says("not safe");
     line(&server, &format!("instance purge {handler}")).await.code(0);

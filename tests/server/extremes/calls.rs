@@ -18,7 +18,7 @@ const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
 /// others need JSON, TOML, or the name of an existing step, handler, job or setting.
-const ALWAYS_REFUSED: [&str; 15] = [
+const ALWAYS_REFUSED: [&str; 17] = [
     "TaskHubSidecarService.RewindInstance",
     "durahub.v1.HandlerService.WaiveHandler",
     "durahub.v1.InstanceControlService.PreviewStep",
@@ -29,6 +29,8 @@ const ALWAYS_REFUSED: [&str; 15] = [
     "durahub.v1.JobService.CreateJob",
     "durahub.v1.JobService.GetJob",
     "durahub.v1.JobService.PreviewJob",
+    "durahub.v1.RepairService.PlanRepair",
+    "durahub.v1.RepairService.RepairInstance",
     "durahub.v1.TaskHubFileService.ApplyFile",
     "durahub.v1.TaskHubFileService.DiffFile",
     "durahub.v1.TaskHubService.PreviewSettings",

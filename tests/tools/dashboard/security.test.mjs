@@ -109,7 +109,7 @@ test("each form requires its role", async () => {
   const query = "job=1&do=purge&node=9&partition=1&schedule=a&cron=@yearly";
   const form = { name: "forms", confirm: "forms", event: "go", entity: "@a@b", operation: "go", failed: "1d" };
   const forms = [
-    ...each(CONTRIBUTE, `start raise suspend resume cancel terminate rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
+    ...each(CONTRIBUTE, `start raise suspend resume cancel terminate repair rewind reset step restart purge signal call purge-entity delete-entity pause-schedule
       resume-schedule delete-schedule create-job pause-job resume-job stop-job schedule-create schedule-update
       schedule-pause schedule-resume schedule-trigger schedule-delete schedule-backfill resend waive`),
     ...each(OPERATE, "drain undrain lead"),
@@ -133,14 +133,14 @@ test("each operation of the REST API requires its role", async () => {
     ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_health get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
       get_entity get_entity_answer list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
-      preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
+      plan_repair preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
     ...each(READ, "list_history_events get_payload"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
       resume_orchestration cancel_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
       signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
-      reset_orchestration control_step resend_activities waive_handler`),
+      repair_orchestration reset_orchestration control_step resend_activities waive_handler`),
     ...each(ADMINISTER, "set_retention set_settings put_limit pause_limit resume_limit delete_limit delete_hub create_hub"),
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),

@@ -24,7 +24,7 @@ pub(crate) enum Ending<'a> {
         new_children: &'a [(ActionKey, ChildRecord)],
     },
     ContinueAsNew,
-    /// A rewind or a reset.
+    /// A rewind, a reset, or the repair of a family.
     Repair,
     /// A new start has the same id.
     Replacement,
@@ -211,6 +211,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         start_hash,
         first_generation,
         last_job,
+        last_repair,
         custom_status,
         suspension,
         clock,
@@ -320,6 +321,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         start_hash,
         first_generation,
         last_job,
+        last_repair,
         custom_status,
         suspension,
         clock,

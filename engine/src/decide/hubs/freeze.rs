@@ -66,6 +66,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::AddRuns(AddRuns { at, .. }) => Some(at.hub),
         Command::Cancel(command) => Some(command.at.hub),
         Command::Waive(command) => Some(command.at.hub),
+        Command::RepairFamily(command) => Some(command.at.hub),
         Command::EndPauses(command) => Some(command.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
         Command::ExpireEntities(command) => Some(command.hub),

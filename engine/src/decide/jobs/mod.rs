@@ -78,6 +78,7 @@ pub(crate) fn advance_job(plan: &mut Plan<'_>, command: &AdvanceJob) -> CommandR
         plan.push(Event::RowsDeleted { keys });
     }
     progress.cursor.clone_from(&command.reached);
+    progress.changed += u64::from(command.repaired);
     let mut bytes = 0;
     for target in &command.targets {
         let Some((at, record)) = read::listed_record(plan.view, filter, target) else { continue };
@@ -185,10 +186,11 @@ fn apply_action(
             let to = (action == JobAction::Reset)
                 .then(|| StepRef { number: None, name: step.spec.step.clone() });
             let options = step.spec.options.as_ref();
-            let request = RepairRequest { step: to.as_ref(), reason, options, completes: None };
+            let request =
+                RepairRequest { step: to.as_ref(), reason, options, ..Default::default() };
             return repair::apply(plan, at, record.clone(), request);
         }
-        JobAction::Reset => return Err(SkipReason::WrongStatus),
+        JobAction::Reset | JobAction::Repair => return Err(SkipReason::WrongStatus),
         JobAction::Rewind => Command::Rewind(Rewind {
             hub,
             request: wire::RewindInstanceRequest { instance_id, reason, ..Default::default() },
@@ -201,6 +203,7 @@ fn apply_action(
         JobAction::Purge if step.with_active_descendants.contains(&instance_id) => {
             return Err(SkipReason::ActiveDescendant);
         }
+        JobAction::Purge if plan.outlasts_purge(record) => return Err(SkipReason::DueUndoing),
         JobAction::Purge => {
             plan.remove(at, record);
             return Ok(());

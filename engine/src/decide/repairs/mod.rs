@@ -4,10 +4,12 @@
 //! failure. So the orchestrator calls `charge` again. [`crate::repair`] computes that history, and this module stores it.
 //!
 //! - [`repair`], [`new_history`]: rewinds and resets;
+//! - [`family`]: the repair that follows a plan for an orchestration and its descendants;
 //! - [`step_control`]: the change of one open step;
 //! - [`kept`]: the events that an ended orchestration keeps for a repair;
 //! - [`repaired_handlers`]: the repair of a handler, whose instance may have been repaired too.
 
+pub(crate) mod family;
 pub(crate) mod kept;
 pub(crate) mod new_history;
 pub(crate) mod repair;

@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
 use super::step_control::next_attempt;
-use crate::command::{Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::command::{Feature, PlannedChild, Repair, RepairOptions, Revision, StepResult};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::instances::continue_as_new::reserve_suspension;
@@ -37,14 +37,16 @@ pub(crate) struct RepairRequest<'a> {
     pub(crate) reason: Option<Text>,
     pub(crate) options: Option<&'a RepairOptions>,
     pub(crate) completes: Option<StepResult>,
+    /// For the repair of a family: the children whose failures are taken back, by the numbers of their records.
+    pub(crate) planned: Option<BTreeMap<u64, PlannedChild>>,
 }
 
 pub(crate) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
     let Repair { hub, instance, step, reason, revision, options, completes } = command;
     let at = InstanceKey::new(hub, instance);
     let record = plan.existing(&at)?;
-    let request =
-        RepairRequest { step: step.as_ref(), reason, options: options.as_ref(), completes };
+    let (step, options) = (step.as_ref(), options.as_ref());
+    let request = RepairRequest { step, reason, options, completes, planned: None };
     let is_done = Revision::of(&record) == revision && apply(plan, &at, record, request).is_ok();
     is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
 }
@@ -80,6 +82,11 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     {
         return;
     }
+    report_to_parent(plan, at, record);
+}
+
+/// Stores a child with its new reference. If it has ended, its repaired parent gets this end again.
+pub(super) fn report_to_parent(plan: &mut Plan<'_>, at: &InstanceKey, record: InstanceRecord) {
     if let Some(end) = read::completion(plan.view, at, &record)
         && record.is_terminal()
     {
@@ -100,8 +107,16 @@ pub(crate) fn apply(
     request: RepairRequest<'_>,
 ) -> Result<(), SkipReason> {
     let mut past = History::read(plan.view, at, &old);
-    let rewrite =
-        Rewrite::of(&past, &old, request.step, request.options).map_err(|(reason, _)| reason)?;
+    let rewrite = match request.planned.as_ref().zip(request.options) {
+        Some((planned, options)) => {
+            Rewrite::of_parent(&past, &old, options, &|number| planned.contains_key(&number))
+        }
+        None => Rewrite::of(&past, &old, request.step, request.options),
+    };
+    let rewrite = rewrite.map_err(|(reason, _)| reason)?;
+    // A running parent that only takes failures back is not interrupted.
+    let goes_on = request.planned.is_some() && !old.is_terminal();
+    let kept = goes_on.then(|| (old.deadline, old.next_attempts.clone()));
     let rerun = if request.step.is_some() { Rerun::Reset } else { Rerun::Rewind };
     plan.obstacle(at, &old, rerun).map_or(Ok(()), Err)?;
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
@@ -165,7 +180,11 @@ pub(crate) fn apply(
         record.pending += u32::from(EventCategory::of(&event) == EventCategory::Answer);
         plan.add_to_inbox(at, &mut record, event);
     }
-    match plan.new_deadline(at, &record, plan.clock) {
+    let mut deadline = plan.new_deadline(at, &record, plan.clock);
+    if let Some(kept) = kept {
+        (deadline, record.next_attempts) = kept;
+    }
+    match deadline {
         None => plan.write(at, record),
         deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
     }
@@ -287,6 +306,8 @@ fn continue_steps(
             (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
                 let item = ActionKey { generation: record.generation, ..old.clone() };
                 let task_id = past.events[step.first].event_id;
+                let planned = request.planned.as_ref().map(|all| all.get(&item.number));
+                let link = planned.flatten().map_or_else(|| child.link(old), |it| it.link);
                 let message = needs.get(&number).map(|need| RewindMessage {
                     start: start_child(
                         plan,
@@ -296,17 +317,19 @@ fn continue_steps(
                         ChildRef::of(&item),
                         created.clone(),
                     ),
-                    previous_link: child.link(old),
+                    previous_link: link,
                     reason: request.reason.clone(),
                     need: Some(child.need(*need).into()),
                     options: options.clone(),
+                    plan: planned
+                        .map(|it| Box::new(it.map(|it| it.plan.clone()).unwrap_or_default())),
                 });
                 record.pending += u32::from(message.is_some());
                 let child = ChildRecord {
                     task_id,
                     has_result: message.is_none(),
                     report: if message.is_none() { child.report.clone() } else { None },
-                    previous_link: Some(child.link(old)),
+                    previous_link: Some(link),
                     deferred: message.map(Box::new),
                     ..child.clone()
                 };

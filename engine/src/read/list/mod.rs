@@ -133,7 +133,7 @@ pub struct ListFilter {
     pub steps: Vec<TextPattern>,
     /// True lists only the handlers that a person must repair or waive, false only the other orchestrations.
     #[doc(hidden)]
-    #[prost(bool, optional, tag = "24")]
+    #[prost(message, optional, tag = "24")]
     pub is_due: Option<bool>,
     /// True lists only handlers, false only the other orchestrations. The child of a handler is no handler.
     // For an optional `bool`, prost would add a public method.

@@ -18,7 +18,9 @@ use super::{
     ListRetries, ListSlice, OpenSteps, ParentAnswer, RequestKeyAnswer, RetriesAnswer, TreeNode,
     TreeNodeRef,
 };
-use crate::repair::{GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer};
+use crate::repair::{
+    Diagnosis, GetDiagnosis, GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer,
+};
 use crate::state::{InstanceKey, InstanceRecord, ListCursor};
 use crate::view::{MeteredView, View};
 
@@ -49,7 +51,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     query: Option<AnyQuery>,
 }
@@ -113,6 +115,7 @@ queries! {
     CompletedRun(GetCompletedRun) => StateAnswer, "21";
     CountByName(CountByName) => CountByNameAnswer, "22";
     Retries(ListRetries) => RetriesAnswer, "23";
+    Diagnosis(GetDiagnosis) => Diagnosis, "24";
 }
 
 impl AnyQuery {
@@ -122,6 +125,7 @@ impl AnyQuery {
         match self {
             AnyQuery::List(ListInstances { list, .. })
             | AnyQuery::CountByName(CountByName { list })
+            | AnyQuery::Diagnosis(GetDiagnosis { filter: Some(list), .. })
             | AnyQuery::Listed(GetListedStates { list, .. }) => list.is_known(),
             _ => true,
         }

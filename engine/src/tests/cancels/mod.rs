@@ -2,6 +2,7 @@
 
 mod deadlines;
 mod descendants;
+pub(super) mod families;
 mod inputs;
 mod once;
 mod races;

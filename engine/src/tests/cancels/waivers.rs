@@ -7,7 +7,12 @@ use crate::tests::repairs::partition::child;
 
 impl TestPartition {
     /// Lets an instance fail after a step, and ends its handler. Returns the id of the handler.
-    fn leave_due(&mut self, instance: &str, has_step: bool, status: OrchestrationStatus) -> String {
+    pub(super) fn leave_due(
+        &mut self,
+        instance: &str,
+        has_step: bool,
+        status: OrchestrationStatus,
+    ) -> String {
         let charge = self.begin_activity(instance, 1);
         self.complete_activity(&charge, "");
         self.answer(instance, end(Failed));
@@ -20,7 +25,7 @@ impl TestPartition {
         handler
     }
 
-    fn waive(&mut self, handler: &str, handled: &str) {
+    pub(super) fn waive(&mut self, handler: &str, handled: &str) {
         let waive = Waive { at: key(handler), handled: handled.into() };
         assert!(self.propose(Command::Waive(waive)).is_ok());
         self.settle();
@@ -132,6 +137,20 @@ fn a_retry_of_the_parent_fails_until_the_waiver_and_a_client_may_use_the_id() {
     let second = partition.leave_due("c", true, Failed);
     assert!(partition.start(start_request("c")).is_ok());
     assert!(!partition.try_purge(&second, true), "the old handler stays due");
+}
+
+#[test]
+fn no_purge_frees_the_id_of_a_child_whose_undoing_is_due() {
+    for is_old_command in [false, true] {
+        let mut partition = with_handler("c", true);
+        partition.answer("a", vec![child(1, "c")]);
+        let handler = partition.leave_due("c", true, Failed);
+        if is_old_command {
+            partition.command_set = BASELINE_COMMAND_SET;
+        }
+        assert_eq!(partition.try_purge("c", false), is_old_command);
+        assert!(partition.try_purge(&handler, false) && partition.try_purge("c", false));
+    }
 }
 
 #[test]

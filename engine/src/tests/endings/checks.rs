@@ -43,6 +43,12 @@ impl EndingSimulation {
         if old.generation == new.generation {
             return;
         }
+        if old.last_repair != new.last_repair && new.last_repair != 0 {
+            self.counts.add("family repair", 1);
+            self.counts.add("start over", u64::from(!new.is_rewound() && !new.is_handler()));
+            let is_wanted_end = matches!(old.phase(), Phase::Completed | Phase::Terminated);
+            assert!(!is_wanted_end, "a repair has changed {instance} after its end (S26)");
+        }
         assert!(!(old.is_waived && new.is_handler()), "the waived {instance} runs again (S24)");
         // A reset continues the orchestration, and keeps its time of creation.
         let is_replaced = old.created != new.created;

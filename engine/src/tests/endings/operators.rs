@@ -10,20 +10,49 @@ use crate::command::{
 };
 use crate::event::failure;
 use crate::read::{self, ListFilter, ListOrder};
-use crate::repair::StepRef;
+use crate::repair::{FamilyRequest, StepRef};
 use crate::state::{JobAction, JobSpec};
 use crate::tests::builders::{
     key, raise_event, resume, rewind, start, start_request, suspend, task_id,
 };
+use crate::tests::cancels::families::plan_family;
 
 impl EndingSimulation {
     pub(super) fn act_as_operator(&mut self) {
         if self.has(Feature::Waivers) && self.random.one_in(6) {
             self.waive_a_handler();
         }
+        if self.has(Feature::FamilyRepairs) && self.random.one_in(2) {
+            self.repair_a_family();
+        }
         let instance = self.random_instance();
         let command = self.random_request(&instance);
         let _ = self.request(&instance, command);
+    }
+
+    /// The engine must accept each command of a fresh plan, or a repair would repeat its pass for ever.
+    fn repair_a_family(&mut self) {
+        let request = FamilyRequest {
+            hub: HUB,
+            line: vec![self.random_instance()],
+            options: RepairOptions { defers_children: self.random.one_in(2), ..Default::default() },
+            starts_over: !self.random.one_in(4),
+            attempt: 1 + self.random.below(20),
+            now: self.now,
+            ..Default::default()
+        };
+        let commands = plan_family(request, |instance| self.rows_of(instance)).commands;
+        let is_fresh = self.random.one_in(2);
+        for command in commands {
+            if !is_fresh {
+                self.run_worker();
+                self.random_delivery_step(20);
+                self.check_changes();
+            }
+            let instance = command.at.instance.clone();
+            let result = self.request(&instance, Command::RepairFamily(command));
+            assert!(result.is_ok() || !is_fresh, "the repair of {instance} is refused: {result:?}");
+        }
     }
 
     fn waive_a_handler(&mut self) {

@@ -61,6 +61,7 @@ pub(crate) fn commands() -> Vec<Entry> {
         reached: Some(cursor("c")),
         with_active_descendants: vec!["b".into()],
         id_length: 100,
+        repaired: 0,
     };
     vec![
         command(

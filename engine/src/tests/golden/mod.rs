@@ -22,6 +22,7 @@ mod cancels;
 mod commands;
 mod dashboard;
 mod entities;
+mod families;
 mod permits;
 mod queries;
 mod records;
@@ -111,6 +112,7 @@ fn tables() -> Vec<Entry> {
         undoing::records(),
         retries::records(),
         waivers::records(),
+        families::records(),
     ];
     tables.into_iter().flatten().collect()
 }

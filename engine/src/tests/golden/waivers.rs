@@ -45,7 +45,7 @@ pub(super) fn records() -> Vec<Entry> {
             },
             &["5001 5801 6001"],
         ),
-        record(ListFilter { is_due: Some(true), ..Default::default() }, &["1001 c00101"]),
+        record(ListFilter { is_due: Some(true), ..Default::default() }, &["1001 c201020801"]),
         record(
             TreeNode { has_work_to_drop: true, due_handler: text(), ..Default::default() },
             &["0a00 4001 4a0161"],

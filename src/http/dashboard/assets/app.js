@@ -11,6 +11,9 @@ const MAX_AGE = 5000;
 const COST_FACTOR = 30;
 const PAUSE_MAX = 30000;
 const REQUEST_TIMEOUT = 20000;
+/** The pause before a further pass of a repair doubles between these times. */
+const FIRST_PASS_PAUSE = 500;
+const PASS_PAUSE_MAX = 8000;
 const DISMISSED_FOR = 3600000;
 /** In seconds. */
 const YEAR = 365 * 86400;
@@ -300,13 +303,15 @@ async function reasonOf(response) {
 
 /**
  * Sends a form. After an error, the form stays with its input.
- * @type {(form: HTMLFormElement) => Promise<void>}
+ * @type {(form: HTMLFormElement, pause?: number) => Promise<void>}
  */
-async function sendForm(form) {
+async function sendForm(form, pause = FIRST_PASS_PAUSE) {
   if (form.ariaBusy) return;
   form.ariaBusy = "true";
   const response = await fetch(form.action, { method: "POST", body: valuesOf(form) }).catch(() => null);
   if (response?.redirected) return location.assign(response.url);
+  const next = response?.ok && one("#action:has([data-repeat])", await parse(response.clone()));
+  if (next) return repeatForm(form, /** @type {HTMLFormElement} */ (next), pause);
   const problem = Object.assign(document.createElement("p"), { className: "problem", role: "alert" });
   if (response?.status === 401) {
     const login = /** @type {HTMLElement} */ (one("#connection a")?.cloneNode(true));
@@ -320,6 +325,17 @@ async function sendForm(form) {
   one("h1", form)?.after(problem);
   problem.scrollIntoView({ block: "nearest" });
   form.ariaBusy = null;
+}
+
+/**
+ * Shows the progress of a repair, and asks for its next pass, unless the user has closed the form.
+ * @type {(form: HTMLFormElement, next: HTMLFormElement, pause: number) => Promise<void>}
+ */
+async function repeatForm(form, next, pause) {
+  form.replaceWith(next);
+  one("[data-close]", next)?.focus();
+  await sleep(pause);
+  if (next.isConnected && !next.closest("dialog:not([open])")) await sendForm(next, Math.min(2 * pause, PASS_PAUSE_MAX));
 }
 
 let previews = 0;
@@ -383,7 +399,10 @@ function copy(text) {
 const CLICKS = {
   "[data-copy]": (element) => copy(element.dataset.copy ?? ""),
   "time": (element) => getSelection()?.isCollapsed && copy(element.getAttribute("datetime") ?? ""),
-  "a[data-dialog]": (_, href) => openForm(href),
+  "a[data-dialog]": (_, href) => {
+    closeMenus();
+    return openForm(href);
+  },
   "dialog [data-close]": () => dialog("dialog").close(),
   "a[data-swap]": (_, href) => {
     history.pushState(null, "", href);

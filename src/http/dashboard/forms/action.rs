@@ -4,12 +4,14 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::fields::{choice, json, optional, required};
-use super::{Form, milliseconds, repair};
+use super::{Form, family, milliseconds, refusal, repair};
 use crate::api::actions::{
     Action, ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ResetOptions, RestartOptions,
     ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
 };
 use crate::api::model::{HubView, RepairOptions};
+use crate::engine::state::SkipReason;
+use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
@@ -31,7 +33,7 @@ pub(super) fn options(
     html! {
         @match action {
             Action::Raise => { (required(values, "event", "Event name", events)) (json(values, "Data")) }
-            Action::Suspend | Action::Resume | Action::Rewind | Action::Reset => (optional(values, "payload", "Reason", "none")),
+            Action::Suspend | Action::Resume | Action::Repair | Action::Rewind | Action::Reset => (optional(values, "payload", "Reason", "none")),
             Action::Cancel => {
                 (optional(values, "payload", "Reason", "none"))
                 (optional(values, "grace", "Longest wait for running steps", "5m"))
@@ -80,6 +82,7 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
             recursive,
             no_handler: values.get("handler") == "none",
         }),
+        Action::Repair => ActionRequest::Repair(family::options_in(values)),
         Action::Rewind => ActionRequest::Rewind(RewindOptions {
             reason: text,
             repeat_failed,
@@ -104,6 +107,7 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
 
 /// The form for one instance. A rewind and a reset have [their own](repair::form).
 pub(super) async fn form(
+    page: &Page,
     hub: &HubView,
     id: &str,
     action: Action,
@@ -126,6 +130,14 @@ pub(super) async fn form(
             submit = "Cancel the instance";
             notes = hub.cancel_warnings(id).await?;
         }
+        Action::Restart => {
+            let preview = Box::pin(hub.preview_restart(id, values.has("undo-anyway"))).await?;
+            // The rule `once` still allows a restart with a new id.
+            if preview.obstacle.as_ref().is_some_and(|it| it.reason != SkipReason::RunsOnce) {
+                let body = refusal::show(page, id, &preview);
+                return Ok(Form { title, body, submit: None, is_destructive: false });
+            }
+        }
         _ => {}
     }
     if matches!(action, Action::Cancel | Action::Terminate) {
@@ -139,7 +151,7 @@ pub(super) async fn form(
     }
     notes.splice(..0, handlers.clone());
     let body = html! {
-        p { (action.effect("this instance")) }
+        @if action == Action::Restart { (repair::repeat(&action.effect("this instance"))) } @else { p { (action.effect("this instance")) } }
         (warnings(&notes))
         (options(action, values, &events, children.as_deref()))
         @if action == Action::Terminate && !handlers.is_empty() { (handler_choice(values)) }

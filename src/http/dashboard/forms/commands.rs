@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
-use crate::api::actions::{ActionRequest, Argument, ResetOptions, arguments_of};
+use crate::api::actions::{ActionRequest, Argument, FamilyOptions, ResetOptions, arguments_of};
 use crate::api::changes::{
     CallEntity, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction, StartInstance,
 };
@@ -288,6 +288,9 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                 // The revision of this preview would be outdated in a script.
                 ActionRequest::Reset(it) => {
                     (method, link, json!(ResetOptions { revision: None, ..it.clone() }))
+                }
+                ActionRequest::Repair(it) => {
+                    (method, link, json!(FamilyOptions { attempt: None, ..it.clone() }))
                 }
                 _ => (method, link, json!(request)),
             }

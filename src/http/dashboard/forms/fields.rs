@@ -3,8 +3,9 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::{Form, action, edits, handler, job, limit, repair, schedule};
+use super::{Form, action, edits, family, handler, job, limit, repair, schedule};
 use crate::api::Call;
+use crate::api::actions::ActionRequest;
 use crate::api::changes::{
     CallEntity, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
 };
@@ -38,14 +39,17 @@ pub(super) async fn form(
         Change::Start(_) => {
             new("Start", "an orchestration", start(&hub().await?, values, &page.times).await?)
         }
+        Change::Instance(InstanceAction { id, request: ActionRequest::Repair(_) }) => {
+            family::form(page, &hub().await?, id, values).await?
+        }
         Change::Instance(InstanceAction { id, request }) => match request.action() {
             action @ (Action::Rewind | Action::Reset) => {
                 repair::form(page, &hub().await?, id, action, values).await?
             }
-            action => action::form(&hub().await?, id, action, values).await?,
+            action => action::form(page, &hub().await?, id, action, values).await?,
         },
         Change::Step(ControlStep { id, .. }) => {
-            repair::step_form(&hub().await?, id, values.number("step")?, values).await?
+            repair::step_form(page, &hub().await?, id, values.number("step")?, values).await?
         }
         Change::PurgeEntity { .. } => {
             return Err(Status::not_found("this page does not exist"));

@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::action::{handler_choice, options};
 use super::fields::optional;
-use super::{Form, repair};
+use super::{Form, family, repair};
 use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{count, instances, name, number, shorten};
@@ -35,6 +35,9 @@ pub(super) async fn form(
     let may_change = found.affected > 0 || !found.is_exact;
     let drops_work = |status: InstanceStatus| found.with_work_to_drop.contains(&status);
     let body = html! {
+        (repair::repeats(&found.steps))
+        @if let Some(report) = &found.repair { (family::repeats(report)) }
+        @if action == Action::Restart && may_change { (repair::repeat("Each restart repeats all steps, also those that have completed.")) }
         p.muted {
             "This is a dry run, and nothing has changed yet. "
             @if request.q.is_empty() { "No filter is set." } @else { "Filter: " code { (shorten(&request.q, 200)) } }
@@ -43,15 +46,19 @@ pub(super) async fn form(
         p.lead {
             @if may_change { (action.effect(&targets)) } @else { "No matching instance allows this action." }
         }
-        (table("Effect", &["Status", "#Matches", "Effect"], html! {
-            @for status in InstanceStatus::ALL.into_iter().filter(|status| found.matches.of(*status) > 0) {
-                tr {
-                    td { (status_badge(status)) }
-                    td.number { (at_least) (number(found.matches.of(status))) }
-                    td { @if action.applies_to(status) { (action.info().label) } @else if drops_work(status) { "Drop what still runs" } @else { span.muted { "Skip" } } }
+        @if let Some(report) = &found.repair {
+            (family::plan(page, values, report))
+        } @else {
+            (table("Effect", &["Status", "#Matches", "Effect"], html! {
+                @for status in InstanceStatus::ALL.into_iter().filter(|status| found.matches.of(*status) > 0) {
+                    tr {
+                        td { (status_badge(status)) }
+                        td.number { (at_least) (number(found.matches.of(status))) }
+                        td { @if action.applies_to(status) { (action.info().label) } @else if drops_work(status) { "Drop what still runs" } @else { span.muted { "Skip" } } }
+                    }
                 }
-            }
-        }))
+            }))
+        }
         @if found.skipped_children > 0 {
             p {
                 "The job skips " (count(found.skipped_children, "child", "children"))
@@ -66,9 +73,9 @@ pub(super) async fn form(
         @if found.skipped_handlers > 0 {
             p { "The job skips " (instances(found.skipped_handlers)) " that belong to handlers." }
         }
-        @if found.checked > found.refused && action != Action::Restart { (repair::affected(&found.steps)) }
+        @if found.checked > found.refused && matches!(action, Action::Rewind | Action::Reset) { (repair::affected(&found.steps)) }
         (repair::option_fields(page, action, values, &found.steps))
-        @if found.checked > 0 && found.checked < found.affected + found.refused {
+        @if found.repair.is_none() && found.checked > 0 && found.checked < found.affected + found.refused {
             p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }
         }
         @if found.refused > 0 {

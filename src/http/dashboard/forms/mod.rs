@@ -7,11 +7,13 @@
 mod action;
 mod commands;
 mod edits;
+mod family;
 mod fields;
 mod handler;
 mod hints;
 mod job;
 mod limit;
+mod refusal;
 mod repair;
 mod schedule;
 
@@ -27,9 +29,11 @@ use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
 use super::parts::text::sentence;
 use crate::api::Call;
+use crate::api::actions::ActionRequest;
 use crate::api::changes::{
     CallEntity, CallRequest, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
-    Operation as _, ResendActivities, SignalRequest, StartInstance, StartRequest, WaiveHandler,
+    Operation as _, RepairInstance, ResendActivities, SignalRequest, StartInstance, StartRequest,
+    WaiveHandler,
 };
 use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::HUB_SETTINGS;
@@ -52,6 +56,15 @@ struct Form {
     submit: Option<String>,
     /// Whether the change destroys data or work.
     is_destructive: bool,
+}
+
+/// What follows a form that has succeeded.
+enum Next {
+    /// The page to which the form belongs.
+    Origin,
+    Page(Link),
+    /// The form is shown again, because its change needs a further pass.
+    Again,
 }
 
 pub(super) async fn handle(page: Arc<Page>) -> PageResult {
@@ -84,7 +97,9 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     let mut problem = None;
     if page.form.is_some() {
         match submit(&page, &hub, name, &values).await {
-            Ok(next) => return redirect(&next.unwrap_or(origin).with("done", name)),
+            Ok(Next::Origin) => return redirect(&origin.with("done", name)),
+            Ok(Next::Page(next)) => return redirect(&next.with("done", name)),
+            Ok(Next::Again) => values.set("waiting", "yes"),
             Err(status) => problem = Some(status),
         }
     }
@@ -129,12 +144,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     Ok(Content { status, ..Content::new(&form.title, body) }.into())
 }
 
-async fn submit(
-    page: &Page,
-    hub: &str,
-    name: &str,
-    values: &Parameters,
-) -> Result<Option<Link>, Status> {
+async fn submit(page: &Page, hub: &str, name: &str, values: &Parameters) -> Result<Next, Status> {
     let change = requested_change(page, name, values).await?;
     if let Change::Handlers(HandlerChange { on_cancel: None, on_failure: None, .. }) = change {
         return Err(Status::invalid_argument(
@@ -146,7 +156,12 @@ async fn submit(
     {
         return Err(Status::invalid_argument("the name differs from the name of the task hub"));
     }
-    apply(page, hub, change).await
+    if let Change::Instance(InstanceAction { id, request: ActionRequest::Repair(options) }) = change
+    {
+        let report = page.caller.apply(RepairInstance { id, options }, hub).await?.output;
+        return Ok(if report.is_waiting { Next::Again } else { Next::Origin });
+    }
+    Ok(apply(page, hub, change).await?.map_or(Next::Origin, Next::Page))
 }
 
 /// Makes a change, and fails if it has changed nothing. Returns the next page, unless the user returns to the form's origin.

@@ -3,20 +3,20 @@
 use maud::{Markup, html};
 use tonic::Status;
 
-use super::Form;
 use super::action::options;
 use super::fields::{choice, json, optional, required};
+use super::{Form, refusal};
 use crate::api::model::{
     Action, AffectedSteps, HubView, InstanceStatus, RepairOptions, RepairPreview, StepAction,
-    StepEffect, StepKind, StepRequest, StepState,
+    StepEffect, StepKind, StepRequest, StepState, effect_lines,
 };
 use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{name, sentence, shorten};
+use crate::http::dashboard::parts::text::{name, shorten};
 use crate::http::dashboard::parts::{form_button, symbol, warnings};
 use crate::http::parameters::Parameters;
 
-/// Maximum number of lines in a preview.
-const LINES_MAX: usize = 50;
+/// Maximum length of a line in a preview.
+const LINE_LENGTH: usize = 800;
 
 /// Maximum number of events that a form offers to drop.
 const OFFERS_MAX: usize = 5;
@@ -39,7 +39,6 @@ pub(super) async fn form(
     }
     let step = if is_reset { to } else { None };
     let preview = hub.preview(id, step, &options_in(values)).await?;
-    let refusal = preview.refusal.as_deref();
     let mut summary = action.effect("this instance");
     if let Some(number) = preview.step
         && let Some(step) = hub.execution(id).await?.steps().get(number as usize)
@@ -48,10 +47,10 @@ pub(super) async fn form(
         summary = action.effect_at("this instance", &step);
     }
     let body = html! {
-        @if let Some(refusal) = refusal {
-            p.problem { (sentence(refusal)) }
-            @if preview.needs_undo_anyway { p.actions { (form_button(&page.here().with("undo-anyway", "yes"), "Undo anyway…")) } }
+        @if preview.refusal.is_some() {
+            (refusal::show(page, id, &preview))
         } @else {
+            (repeats(&preview.steps))
             p { (summary) }
             (affected(&preview.steps))
             (warnings(&preview.warnings))
@@ -66,7 +65,7 @@ pub(super) async fn form(
     Ok(Form {
         title,
         body,
-        submit: refusal.is_none().then(|| action.info().label.to_owned()),
+        submit: preview.refusal.is_none().then(|| action.info().label.to_owned()),
         is_destructive: action.info().is_destructive,
     })
 }
@@ -134,26 +133,36 @@ pub(super) fn ask_for_step(
     Form { title, body, submit: Some("Show the preview".to_owned()), is_destructive: false }
 }
 
+/// A sentence about a side effect that runs a second time.
+pub(super) fn repeat(text: &str) -> Markup {
+    html! { p.harm { b { "Runs again: " } (shorten(text, LINE_LENGTH)) } }
+}
+
+/// The lines about repeated side effects. A preview begins with them.
+pub(super) fn repeats(steps: &[AffectedSteps]) -> Markup {
+    html! { @for line in effect_lines(steps).iter().filter(|it| it.is_repeat) { (repeat(&line.text)) } }
+}
+
+/// The other lines of a preview.
 pub(super) fn affected(steps: &[AffectedSteps]) -> Markup {
     let class = |effect| match effect {
-        StepEffect::RunsAgain
-        | StepEffect::StartsAgain
-        | StepEffect::SentAgain
-        | StepEffect::FiresAtOnce => "warning",
+        StepEffect::FiresAtOnce => "warning",
         StepEffect::Repeats | StepEffect::StaysFailed => "failed",
         _ => "unneeded",
     };
+    let lines: Vec<_> = effect_lines(steps).into_iter().filter(|it| !it.is_repeat).collect();
     html! {
-        @if steps.is_empty() { p.muted { "No step runs again." } } @else {
+        @if steps.is_empty() { p.muted { "No step runs again." } }
+        @if !lines.is_empty() {
             ul.affected aria-label="Affected steps" {
-                @for it in steps.iter().take(LINES_MAX) { li { (symbol(class(it.effect))) (shorten(&it.text, 400)) } }
-                @if steps.len() > LINES_MAX { li.muted { (steps.len() - LINES_MAX) " more names" } }
+                @for it in lines { li { (symbol(class(it.effect))) (shorten(&it.text, LINE_LENGTH)) } }
             }
         }
     }
 }
 
 pub(super) async fn step_form(
+    page: &Page,
     hub: &HubView,
     id: &str,
     number: usize,
@@ -192,9 +201,10 @@ pub(super) async fn step_form(
         @if is_timer {
             p { "The timer fires now instead of at its due time." }
             input type="hidden" name="do" value=(StepAction::Fire.name());
-        } @else if let Some(refusal) = &preview.refusal {
-            p.problem { (sentence(refusal)) }
+        } @else if preview.refusal.is_some() {
+            (refusal::show(page, id, &preview))
         } @else if has_failed {
+            (repeats(&preview.steps))
             p { "Rewinds the instance. This step gets the result below, and other failed and unfinished steps run again." }
             (affected(&preview.steps))
             (warnings(&preview.warnings))

@@ -20,7 +20,7 @@ use crate::http::dashboard::parts::text::{
     capitalize, duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
 };
 use crate::http::dashboard::parts::{
-    PAGE_ROWS, form_button, instance_link, pager, status_badge, tab, warnings,
+    PAGE_ROWS, form_button, instance_badge, instance_link, pager, tab, warnings,
 };
 use crate::http::rest::ProblemType;
 use crate::input::words::{clean, key_and_value, quote, words};
@@ -290,7 +290,7 @@ fn row(page: &Page, instance: &Instance, handler: Option<&DueHandler>, can_selec
             @if can_select {
                 td.check { input type="checkbox" name="selected" value=(id) aria-label={"Select " (id)}; }
             }
-            td.status { (status_badge(instance.status)) }
+            td.status { (instance_badge(instance)) }
             td.name {
                 (display_name(instance))
                 @if let Some(version) = &instance.version {

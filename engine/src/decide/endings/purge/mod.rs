@@ -76,7 +76,9 @@ pub(crate) fn purge(plan: &mut Plan<'_>, command: Purge) -> CommandResult {
         else {
             continue;
         };
-        if command.ended_before.is_some() && plan.outlasts_retention(&at, &record) {
+        if plan.outlasts_purge(&record)
+            || (command.ended_before.is_some() && plan.outlasts_retention(&at, &record))
+        {
             continue;
         }
         if seen.insert(target.instance.clone()) {
@@ -129,6 +131,11 @@ pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
 }
 
 impl Plan<'_> {
+    /// See [`InstanceRecord::handler_before_purge`].
+    pub(crate) fn outlasts_purge(&self, record: &InstanceRecord) -> bool {
+        self.has(Feature::Waivers) && record.handler_before_purge().is_some()
+    }
+
     /// Retention waits for the activities that an orchestration has not awaited, and for an undoing that is due.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         read::has_unawaited_activities(self.view, at, record)

@@ -1,0 +1,110 @@
+//! `RepairFamily` follows a plan for an orchestration and its descendants (invariant S26).
+//!
+//! A run has 200 payouts. 70 were refunded, and one was terminated. The plan names the 70. The run takes their failures back, and
+//! sends each its part of the plan. The terminated payout is in no plan, so the run keeps its failure.
+//!
+//! A plan can be outdated when it arrives. So each orchestration checks it again, and otherwise gives its parent its old end.
+
+use durahub_proto::Text;
+use durahub_proto::wire::OrchestrationStatus;
+
+use super::repair::{self, RepairRequest};
+use crate::command::{RepairFamily, RepairOptions, RepairPlan, RepairWay};
+use crate::decide::Plan;
+use crate::decide::endings::generation_end::Ending;
+use crate::decide::instances::start::{add_execution_started, new_execution_id};
+use crate::event::failure;
+use crate::read;
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::RewindMessage;
+use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun};
+
+pub(crate) fn repair_family(plan: &mut Plan<'_>, command: RepairFamily) -> CommandResult {
+    let RepairFamily { at, plan: own, options, reason } = command;
+    let record = plan.existing(&at)?;
+    let is_done = follow(plan, &at, record, own, &options, reason);
+    is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
+}
+
+/// Handles the message of a parent that has followed its plan.
+pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
+    let RewindMessage { start, previous_link, reason, options, plan: own, .. } = message;
+    let (Some(parent), Some(own)) = (start.parent, own) else { return };
+    let old = read::head(plan.view, at).filter(|it| it.is_child(parent.instance(), previous_link));
+    let Some(old) = old else {
+        // Unlike a rewind, this repair starts no child of which it knows nothing.
+        let text = format!(
+            "sub-orchestration {} was purged or replaced, so a repair cannot tell what it has done",
+            at.instance
+        );
+        return plan.answer(at.hub, &parent, None, Some(failure("SubOrchestrationLost", text)));
+    };
+    // The ancestors continue, so they were not undone.
+    let record = InstanceRecord {
+        parent: Some(parent.info),
+        link: Some(parent.link),
+        undone_with: String::new(),
+        ..old
+    };
+    if !follow(plan, at, record.clone(), *own, &options.unwrap_or_default(), reason) {
+        repair::report_to_parent(plan, at, record);
+    }
+}
+
+/// Returns whether the orchestration goes on. Otherwise `plan` is unchanged.
+fn follow(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    mut record: InstanceRecord,
+    own: RepairPlan,
+    options: &RepairOptions,
+    reason: Option<Text>,
+) -> bool {
+    let is_settled = record.handler.as_ref().is_some_and(|it| it.is_waived);
+    if record.generation != own.generation || is_settled {
+        return false;
+    }
+    record.last_repair = own.attempt;
+    if own.job > 0 {
+        record.last_job = own.job;
+    }
+    match (own.way(), record.phase()) {
+        (RepairWay::Continue, Phase::Failed) | (RepairWay::TakeBack, Phase::Active) => {
+            let planned = Some(own.children.into_iter().map(|it| (it.number, it)).collect());
+            let request =
+                RepairRequest { reason, options: Some(options), planned, ..Default::default() };
+            repair::apply(plan, at, record, request).is_ok()
+        }
+        (RepairWay::StartOver, Phase::Failed | Phase::Cancelled)
+            if (record.has_completed_undoing() || record.is_handler())
+                && plan.obstacle(at, &record, Rerun::Restart).is_none() =>
+        {
+            start_over(plan, at, record);
+            true
+        }
+        _ => false,
+    }
+}
+
+/// Gives an orchestration a new first turn. Unlike a restart, this keeps its parent and its old history.
+///
+/// The input is that of the last generation, because a handler undoes no step from before continue-as-new.
+fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord) {
+    let (input, now) = (read::input(plan.view, at, &old), plan.stamp.now);
+    let mut record = InstanceRecord {
+        status: OrchestrationStatus::Running.into(),
+        updated: now,
+        execution_id: new_execution_id(plan.stamp.seed),
+        generation: plan.new_generation(),
+        custom_status: None,
+        next_custom_status: None,
+        report_bytes: 0,
+        ..plan.end_generation(at, old, &Ending::Repair)
+    };
+    plan.ask_handled_instance(at, &mut record);
+    add_execution_started(plan, at, &mut record, now, input);
+    match plan.new_deadline(at, &record, plan.clock) {
+        None => plan.write(at, record),
+        deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
+    }
+}

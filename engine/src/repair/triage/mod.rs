@@ -1,0 +1,154 @@
+//! Chooses the next safe step for a failed orchestration and its descendants.
+//!
+//! A run has 200 payouts. Twelve have failed before they paid, so they continue. 70 have failed together with their refunds, so their
+//! handlers run again. One was terminated, so it stays.
+//!
+//! - [`diagnosis`] reads one member of the family;
+//! - this file collects the members, which can be in different partitions;
+//! - [`undoing`] says how far each is undone;
+//! - [`table`] decides about each, and [`outcome`] has the types of its result.
+
+mod diagnosis;
+mod outcome;
+mod table;
+mod undoing;
+
+pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
+pub use self::outcome::{FamilyPlan, Problem, Treatment, Verdict};
+
+use crate::command::RepairOptions;
+use crate::read::ListFilter;
+use crate::state::message::ParentRef;
+use crate::state::{InstanceKey, InstanceRecord, Phase};
+
+/// A plan nests one message for each level, and a decoder refuses more than 100.
+const LEVELS_MAX: usize = 40;
+
+/// Maximum number of members that one pass examines.
+const MEMBERS_MAX: usize = 100_000;
+
+/// What an operator wants.
+#[derive(Clone, Default)]
+pub struct FamilyRequest {
+    /// Number of the task hub.
+    pub hub: u32,
+    /// The chosen orchestration comes last, after its ancestors. Its descendants are chosen too.
+    pub line: Vec<String>,
+    /// The filter of a job, whose matches in the same family are chosen too.
+    pub filter: Option<ListFilter>,
+    /// Number of this job, or 0.
+    pub job: u32,
+    /// The options for each orchestration that continues.
+    pub options: RepairOptions,
+    /// Whether an orchestration that was undone gets a new first turn.
+    pub starts_over: bool,
+    /// The same for all passes of one repair, and never 0.
+    pub attempt: u64,
+    /// The current time, in nanoseconds since the Unix epoch.
+    pub now: i64,
+    /// Whether the line begins with a handler whose instance may have run again.
+    pub is_outdated: bool,
+}
+
+/// Collects the members of a family. The caller passes the answers to [`Family::queries`] to [`Family::add`], in their order,
+/// until there are no more queries.
+pub struct Family {
+    request: FamilyRequest,
+    /// The first member is the highest ancestor.
+    members: Vec<Member>,
+    /// Number of the members that have their diagnosis.
+    answered: usize,
+    is_truncated: bool,
+}
+
+#[derive(Default)]
+struct Member {
+    id: String,
+    parent: Option<ParentRef>,
+    level: usize,
+    /// Whether the operator has chosen it, or one of its ancestors.
+    is_chosen: bool,
+    found: Diagnosis,
+    /// For each of `found.children`, its member. `None` if the child is not examined.
+    children: Vec<Option<usize>>,
+    /// The member of its handler, if the undoing is due.
+    handler: Option<usize>,
+}
+
+impl Member {
+    fn record(&self) -> Option<&InstanceRecord> {
+        self.found.record.as_deref()
+    }
+}
+
+impl Family {
+    /// Begins with the first orchestration of the request's line.
+    pub fn new(request: FamilyRequest) -> Family {
+        let top = request.line.first().map(|id| Member { id: id.clone(), ..Default::default() });
+        Family { request, members: Vec::from_iter(top), answered: 0, is_truncated: false }
+    }
+
+    /// Returns the queries that have no answer yet.
+    pub fn queries(&self) -> Vec<GetDiagnosis> {
+        let FamilyRequest { hub, ref options, now, ref filter, .. } = self.request;
+        let query = |member: &Member| GetDiagnosis {
+            at: InstanceKey::new(hub, &member.id),
+            parent: member.parent.clone(),
+            options: options.clone(),
+            now,
+            filter: filter.clone(),
+        };
+        self.members[self.answered..].iter().map(query).collect()
+    }
+
+    /// Adds the answer to the first open query.
+    pub fn add(&mut self, found: Diagnosis) {
+        let index = self.answered;
+        self.answered += 1;
+        let member = &self.members[index];
+        let (id, level) = (member.id.clone(), member.level + 1);
+        // A handler undoes as a whole, whichever of its descendants an operator has named.
+        let is_chosen = member.is_chosen
+            || found.is_match
+            || found.is_undoing_handler
+            || self.request.line.last() == Some(&id);
+        let record = found.record.as_deref();
+        let stays_untouched = index > 0 && record.is_some_and(|it| it.phase() == Phase::Completed);
+        let mut children = Vec::new();
+        for child in &found.children {
+            let may_be_chosen = is_chosen
+                || self.request.filter.is_some()
+                || self.request.line.get(level) == Some(&child.instance);
+            let is_wanted =
+                may_be_chosen && !stays_untouched && child.state() != ChildState::Refused;
+            let fits = level < LEVELS_MAX && self.members.len() < MEMBERS_MAX;
+            self.is_truncated |= is_wanted && !fits;
+            children.push((is_wanted && fits).then(|| {
+                let parent = Some(ParentRef { instance: id.clone(), link: child.link });
+                let id = child.instance.clone();
+                self.push(Member { id, parent, level, is_chosen, ..Default::default() })
+            }));
+        }
+        let handler = record.and_then(InstanceRecord::due_handler).cloned();
+        let handler = handler.map(|id| self.push(Member { id, level, ..Default::default() }));
+        let member = &mut self.members[index];
+        (member.is_chosen, member.children, member.handler) = (is_chosen, children, handler);
+        member.found = found;
+    }
+
+    fn push(&mut self, member: Member) -> usize {
+        self.members.push(member);
+        self.members.len() - 1
+    }
+
+    /// Whether the chosen orchestration is a member. Its parent may have forgotten it, or an ancestor may have completed.
+    pub fn has_chosen(&self) -> bool {
+        let chosen = self.request.line.last();
+        self.members.iter().any(|it| Some(&it.id) == chosen && it.record().is_some())
+    }
+
+    /// Decides about all members.
+    pub fn plan(&self) -> FamilyPlan {
+        FamilyPlan { is_truncated: self.is_truncated, ..table::decide(self) }
+    }
+}

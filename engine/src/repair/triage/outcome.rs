@@ -1,0 +1,141 @@
+//! What the repair of a family does, and what it leaves.
+
+use std::collections::BTreeMap;
+
+use crate::command::RepairFamily;
+use crate::repair::StepGroup;
+use crate::repair::preview::merge;
+use crate::state::SkipReason;
+
+/// One pass of the repair of a family.
+#[derive(Clone, Default)]
+pub struct FamilyPlan {
+    /// The commands of the pass. None depends on another.
+    pub commands: Vec<RepairFamily>,
+    /// What happens to each chosen orchestration that has not completed, and to the ancestors that go on.
+    pub verdicts: Vec<Verdict>,
+    /// The effects on the own steps of the orchestrations and handlers that continue.
+    pub steps: Vec<StepGroup>,
+    /// The steps that have run before, of the orchestrations that start over now or after their undoing.
+    pub undone_steps: Vec<StepGroup>,
+    /// The same for the handlers that start from their beginning. Nothing has undone these steps.
+    pub handler_steps: Vec<StepGroup>,
+    /// Number of the parents that go on, but keep the failure of a child.
+    pub parents_with_failure: u32,
+    /// The matches of a job's filter, each with the reason if nothing happens for it.
+    pub matches: BTreeMap<String, Option<SkipReason>>,
+    /// Whether the family was too large or too deep to examine all its members.
+    pub is_truncated: bool,
+}
+
+impl FamilyPlan {
+    /// Adds the plan of another family, for the dry run of a job. Leaves its commands out.
+    pub fn include(&mut self, other: FamilyPlan) {
+        self.verdicts.extend(other.verdicts);
+        for (own, other) in [
+            (&mut self.steps, other.steps),
+            (&mut self.undone_steps, other.undone_steps),
+            (&mut self.handler_steps, other.handler_steps),
+        ] {
+            *own = merge(std::mem::take(own).into_iter().chain(other));
+        }
+        self.parents_with_failure += other.parents_with_failure;
+        self.matches.extend(other.matches);
+        self.is_truncated |= other.is_truncated;
+    }
+
+    /// Number of the orchestrations that the commands change. A handler counts for its instance.
+    pub fn changes(&self) -> usize {
+        self.verdicts.iter().filter(|it| it.treatment.is_change()).count()
+    }
+}
+
+/// What happens to one orchestration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// Id of the orchestration.
+    pub instance: String,
+    /// What this pass does.
+    pub treatment: Treatment,
+    /// Whether a later pass lets it go on, if the handlers complete.
+    pub goes_on_later: bool,
+    /// Index of the command that makes the change.
+    pub command: Option<usize>,
+}
+
+/// What a pass does with an orchestration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Treatment {
+    /// It continues as in a rewind, or waits for its failed children again.
+    Continues,
+    /// It gets a new first turn.
+    StartsOver,
+    /// Its undoing is due, so its handler runs again.
+    HandlerRunsAgain,
+    /// A handler runs, or a message is on its way.
+    Waits,
+    /// It was undone, and the operator has not chosen to start over.
+    IsUndone,
+    /// It has failed because of children that do not go on now.
+    FollowsChildren,
+    /// Somebody has cancelled or terminated it.
+    Stays,
+    /// Nothing that the server could do is known to be safe.
+    NeedsPerson(Problem),
+}
+
+impl Treatment {
+    /// Whether a command of the pass does this.
+    pub fn is_change(self) -> bool {
+        self <= Treatment::HandlerRunsAgain
+    }
+}
+
+/// Why an orchestration needs a person.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Problem {
+    /// An earlier pass of the same repair has let it go on.
+    FailedAgain,
+    /// An earlier pass of the same repair has run its handler.
+    HandlerFailedAgain,
+    /// Its code has begun new steps after a failure.
+    Compensated,
+    /// It has failed inside a critical section.
+    LocksLost,
+    /// A rewind is refused for a rare reason.
+    RewindRefused,
+    /// A person has settled its undoing.
+    Waived,
+    /// A handler that is not marked as undoing has begun a step.
+    OtherHandler,
+    /// Somebody has terminated its handler.
+    HandlerTerminated,
+    /// Its undoing is due, but the handler no longer exists.
+    HandlerLost,
+    /// It is a handler whose instance may have run again.
+    OutdatedHandler,
+    /// Starting over would repeat a completed descendant.
+    CompletedChild,
+    /// Starting over would meet a descendant that still runs.
+    RunningChild,
+    /// Starting over would repeat a descendant that was terminated, is unknown, or needs a person.
+    UnsafeChild,
+    /// It or a descendant has the rule `once`.
+    RunsOnce,
+    /// The failure of an ancestor has cancelled it, and no handler has undone it.
+    CancelledByFailure,
+    /// It was purged or replaced.
+    Missing,
+    /// It has not started, because its id was in use.
+    IdInUse,
+    /// Its parent has begun a step since the failure.
+    ParentWentOn,
+    /// Its running parent has an open activity, entity call or lock.
+    ParentIsBusy,
+    /// Its parent has completed.
+    ParentCompleted,
+    /// Its parent has stopped, and does not go on.
+    ParentStays,
+    /// Its parent was purged, or no longer knows it.
+    ParentGone,
+}

@@ -1,0 +1,112 @@
+//! Says how far the members of a family are undone, and whether one of them could start over.
+
+use super::{ChildState, Family, Member, Problem};
+use crate::state::{InstanceRecord, Phase};
+
+/// How far the handler of a member has come.
+#[derive(Clone, Copy)]
+pub(super) enum Undoing<'a> {
+    /// No handler has begun a step.
+    Untouched,
+    Running,
+    /// This handler has failed.
+    Due(&'a Member),
+    Complete,
+    Unclear(Problem),
+}
+
+/// When an orchestration can start over.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Readiness {
+    Now,
+    AfterHandlers,
+}
+
+/// Whether a person, a program or a deadline has ended an orchestration, and not a failure.
+pub(super) fn is_stopped_on_purpose(record: &InstanceRecord) -> bool {
+    match record.requested_cancel() {
+        Some(cancel) => !cancel.request.follows_failure,
+        None => record.phase() == Phase::Terminated || record.is_being_terminated(),
+    }
+}
+
+impl Family {
+    pub(super) fn undoing_of(&self, member: &Member, record: &InstanceRecord) -> Undoing<'_> {
+        let Some(handler) = &record.handler else { return Undoing::Untouched };
+        let is_complete = record.has_completed_undoing();
+        match member.handler.map(|it| &self.members[it]) {
+            _ if handler.is_running() => Undoing::Running,
+            _ if handler.is_waived => Undoing::Unclear(Problem::Waived),
+            Some(due) => self.state_of_handler(due),
+            // A cancelled orchestration cannot continue, so it counts as undone even if there was nothing to undo.
+            None if is_complete && (handler.has_begun_step || record.phase() != Phase::Failed) => {
+                Undoing::Complete
+            }
+            None if handler.has_begun_step => Undoing::Unclear(Problem::OtherHandler),
+            None => Undoing::Untouched,
+        }
+    }
+
+    pub(super) fn state_of_handler<'a>(&self, handler: &'a Member) -> Undoing<'a> {
+        let Some(record) = handler.record() else { return Undoing::Unclear(Problem::HandlerLost) };
+        match record.phase() {
+            // Its instance has yet to hear of the waiver.
+            _ if record.is_waived => Undoing::Running,
+            Phase::Failed if self.is_repaired(record) => {
+                Undoing::Unclear(Problem::HandlerFailedAgain)
+            }
+            Phase::Failed => Undoing::Due(handler),
+            Phase::Terminated | Phase::Cancelled => Undoing::Unclear(Problem::HandlerTerminated),
+            _ => Undoing::Running,
+        }
+    }
+
+    pub(super) fn has_running_descendant(&self, member: &Member) -> bool {
+        let mut children = member.children.iter().flatten().map(|it| &self.members[*it]);
+        children.any(|child| {
+            child.record().is_some_and(|it| !it.is_terminal()) || self.has_running_descendant(child)
+        })
+    }
+
+    /// A new first turn starts all children anew, and so replaces them.
+    pub(super) fn check_descendants(&self, member: &Member) -> Result<Readiness, Problem> {
+        if member.found.has_completed_child {
+            return Err(Problem::CompletedChild);
+        }
+        if member.found.runs_once {
+            return Err(Problem::RunsOnce);
+        }
+        let mut readiness = Readiness::Now;
+        for (known, child) in member.found.children.iter().zip(&member.children) {
+            let child = &self.members[child.ok_or(Problem::UnsafeChild)?];
+            let record = match child.record() {
+                Some(record) => record,
+                None if known.state() == ChildState::Retried => continue,
+                None => return Err(Problem::UnsafeChild),
+            };
+            match (record.phase(), self.undoing_of(child, record)) {
+                (Phase::Completed, _) => return Err(Problem::CompletedChild),
+                _ if is_stopped_on_purpose(record) => return Err(Problem::UnsafeChild),
+                (Phase::Active, _) => return Err(Problem::RunningChild),
+                (_, Undoing::Unclear(problem)) if problem != Problem::OtherHandler => {
+                    return Err(Problem::UnsafeChild);
+                }
+                (_, Undoing::Due(_)) if self.is_repaired(record) => {
+                    return Err(Problem::UnsafeChild);
+                }
+                (Phase::Cancelling, _) => return Err(Problem::RunningChild),
+                (Phase::Stopping, _) | (_, Undoing::Running | Undoing::Due(_)) => {
+                    readiness = Readiness::AfterHandlers
+                }
+                _ => {}
+            }
+            readiness = readiness.max(self.check_descendants(child)?);
+        }
+        Ok(readiness)
+    }
+
+    /// Whether an earlier pass of this repair has let an orchestration go on.
+    pub(super) fn is_repaired(&self, record: &InstanceRecord) -> bool {
+        record.last_repair == self.request.attempt
+    }
+}

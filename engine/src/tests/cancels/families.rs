@@ -1,0 +1,319 @@
+//! Tests of the repair of families (S26). The parent `a` has children with the name `C`.
+
+use super::*;
+use crate::read::Query as _;
+use crate::repair::Problem::*;
+use crate::repair::Treatment::{self, *};
+use crate::repair::{Family, FamilyPlan, FamilyRequest};
+use crate::tests::repairs::partition::{child, fail, lock};
+use crate::view::View;
+
+/// Plans a pass. `rows_of` returns the partition of an instance.
+pub(crate) fn plan_family<'a>(
+    request: FamilyRequest,
+    rows_of: impl Fn(&str) -> &'a dyn View,
+) -> FamilyPlan {
+    let mut family = Family::new(request);
+    while let queries = family.queries()
+        && !queries.is_empty()
+    {
+        queries.iter().for_each(|query| family.add(query.run(rows_of(&query.at.instance))));
+    }
+    family.plan()
+}
+
+fn request(line: &[&str], starts_over: bool, attempt: u64) -> FamilyRequest {
+    let line = line.iter().map(|it| (*it).to_owned()).collect();
+    FamilyRequest { hub: HUB, line, starts_over, attempt, ..Default::default() }
+}
+
+impl TestPartition {
+    fn with_children(ids: &[&str]) -> TestPartition {
+        let mut partition = with_handler("c", true);
+        partition.answer("a", (1..).zip(ids).map(|(number, id)| child(number, id)).collect());
+        partition
+    }
+
+    fn plan_pass(&self, request: FamilyRequest) -> FamilyPlan {
+        plan_family(request, |_| &self.rows)
+    }
+
+    fn execute(&mut self, plan: FamilyPlan) {
+        for command in plan.commands {
+            assert!(self.propose(Command::RepairFamily(command)).is_ok());
+        }
+        self.settle();
+    }
+
+    /// Makes a pass, and checks what it does to each instance.
+    #[track_caller]
+    fn pass(&mut self, request: FamilyRequest, expected: &[(&str, Treatment)]) {
+        let plan = self.plan_pass(request);
+        let verdicts: Vec<_> =
+            plan.verdicts.iter().map(|it| (&*it.instance, it.treatment)).collect();
+        assert_eq!(verdicts, expected);
+        self.execute(plan);
+    }
+
+    /// The instance fails in its first step, and its handler finds nothing to undo.
+    fn fail_early(&mut self, instance: &str) {
+        let step = self.begin_activity(instance, 1);
+        self.fail_activity(&step);
+        self.answer(instance, vec![fail("TaskFailedError")]);
+        let handler = self.handler_of(instance);
+        self.answer(&handler, end(Completed));
+    }
+
+    fn fail_and_refund(&mut self, instance: &str) {
+        self.leave_due(instance, true, Completed);
+    }
+
+    /// The numbers of the failures and results of children that the next turn of `a` would see.
+    fn child_ends(&mut self) -> (usize, usize) {
+        use wire::history_event::EventType::{
+            SubOrchestrationInstanceCompleted as Result, SubOrchestrationInstanceFailed as Failure,
+        };
+        self.raise_event("a", "look");
+        let turn = self.next_turn("a").unwrap();
+        let events: Vec<_> = turn.history.iter().chain(&turn.new_events).map(event_type).collect();
+        let failures = events.iter().filter(|it| matches!(it, Failure(_))).count();
+        (failures, events.iter().filter(|it| matches!(it, Result(_))).count())
+    }
+}
+
+#[test]
+fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
+    for parent in ["unread", "running", "failed"] {
+        let mut partition = TestPartition::with_children(&["ok", "early", "due", "undone", "open"]);
+        partition.answer("ok", end(Completed));
+        partition.fail_early("early");
+        let handler = partition.leave_due("due", true, Failed);
+        partition.fail_and_refund("undone");
+        match parent {
+            "running" => drop(partition.answer("a", Vec::new())),
+            "failed" => drop(partition.answer("a", vec![fail("SomeHaveFailed")])),
+            _ => {}
+        }
+        let untouched = ["ok", "open"].map(|it| partition.record(it).generation);
+
+        let first = [
+            ("early", Continues),
+            ("due", HandlerRunsAgain),
+            ("undone", IsUndone),
+            ("a", Continues),
+        ];
+        partition.pass(request(&["a"], false, 1), &first);
+        assert_eq!(partition.child_ends(), (2, 1), "{parent}");
+        let second = [("due", Waits), ("undone", StartsOver), ("a", Continues)];
+        partition.answer("a", Vec::new());
+        partition.pass(request(&["a"], true, 2), &second);
+        partition.answer(&handler, end(Completed));
+        partition.pass(request(&["a"], true, 2), &[("due", StartsOver), ("a", Continues)]);
+
+        let restarted = partition.record("due");
+        assert_eq!((restarted.history_events, restarted.earlier.len()), (0, 1));
+        assert_eq!(["ok", "open"].map(|it| partition.record(it).generation), untouched);
+        for id in ["early", "due", "undone", "open"] {
+            partition.answer(id, end(Completed));
+        }
+        assert_eq!(partition.child_ends(), (0, 5), "{parent}");
+        partition.pass(request(&["a"], true, 3), &[]);
+        partition.check_replay();
+    }
+}
+
+#[test]
+fn an_attempt_tries_each_instance_and_each_handler_once() {
+    let mut partition = TestPartition::with_children(&["undone", "due"]);
+    partition.fail_and_refund("undone");
+    let handler = partition.leave_due("due", true, Failed);
+    let first = [("undone", StartsOver), ("due", HandlerRunsAgain), ("a", Continues)];
+    partition.pass(request(&["a"], true, 1), &first);
+    partition.fail_and_refund("undone");
+    assert!(!partition.handler_input("undone")["wasRepaired"].as_bool().unwrap());
+    partition.answer(&handler, end(Failed));
+
+    let left = [("undone", NeedsPerson(FailedAgain)), ("due", NeedsPerson(HandlerFailedAgain))];
+    partition.pass(request(&["a"], true, 1), &left);
+    partition.pass(request(&["a"], true, 2), &first);
+}
+
+#[test]
+fn a_cancelled_child_stays_but_its_failed_refund_runs_again() {
+    let mut partition = TestPartition::with_children(&["cancelled", "early"]);
+    partition.answer("cancelled", Vec::new());
+    partition.cancel("cancelled", 0);
+    let handler = partition.handler_of("cancelled");
+    partition.answer(&handler, end(Failed));
+    partition.fail_early("early");
+    partition.answer("a", vec![fail("TaskFailedError")]);
+
+    let plan = partition.plan_pass(request(&["a"], true, 1));
+    assert_eq!(plan.parents_with_failure, 1);
+    let first = [("cancelled", HandlerRunsAgain), ("early", Continues), ("a", Continues)];
+    partition.pass(request(&["a"], true, 1), &first);
+    partition.answer(&handler, end(Completed));
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.pass(request(&["a"], true, 2), &[("cancelled", Stays), ("a", FollowsChildren)]);
+    assert_eq!(partition.record("early").status(), Running);
+}
+
+#[test]
+fn a_parent_that_cannot_take_the_failure_back_leaves_the_child_to_a_person() {
+    let cases = [
+        (false, vec![timer(3, i64::MAX / 2)], ParentWentOn),
+        (false, end(Completed), ParentCompleted),
+        (true, vec![schedule_activity(3)], ParentIsBusy),
+        (true, vec![call(3)], ParentIsBusy),
+        (true, vec![lock(3)], ParentIsBusy),
+    ];
+    for (is_before_failure, actions, problem) in cases {
+        let mut partition = TestPartition::with_children(&["early", "other"]);
+        if is_before_failure {
+            partition.answer("a", actions.clone());
+        }
+        partition.fail_early("early");
+        if !is_before_failure {
+            partition.answer("a", actions);
+        }
+        partition.pass(request(&["a", "early"], true, 1), &[("early", NeedsPerson(problem))]);
+    }
+}
+
+#[test]
+fn the_repair_of_one_child_leaves_its_siblings() {
+    let mut partition = TestPartition::with_children(&["one", "two"]);
+    partition.fail_early("one");
+    partition.fail_early("two");
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.pass(request(&["a", "two"], false, 1), &[("two", Continues), ("a", Continues)]);
+    assert_eq!((partition.record("one").status(), partition.child_ends()), (Failed, (1, 0)));
+}
+
+#[test]
+fn an_outdated_plan_starts_nothing() {
+    for change in ["purge", "handler", "timer"] {
+        let mut partition = TestPartition::with_children(&["undone"]);
+        partition.fail_and_refund("undone");
+        let mut plan = partition.plan_pass(request(&["a"], true, 1));
+        match change {
+            "purge" => assert!(partition.try_purge("undone", false)),
+            "handler" => {
+                let handler = partition.handler_of("undone");
+                assert!(partition.try_restart(&handler));
+            }
+            _ => drop(partition.answer("a", vec![timer(2, i64::MAX / 2)])),
+        }
+        partition.settle();
+        let is_accepted = partition.propose(Command::RepairFamily(plan.commands.remove(0))).is_ok();
+        partition.settle();
+        assert_eq!(is_accepted, change != "timer");
+        assert!(read::head(&partition.rows, &key("undone")).is_none_or(|it| it.is_terminal()));
+        assert_eq!(partition.child_ends(), (1, 0), "{change}");
+    }
+}
+
+#[test]
+fn nothing_starts_over_that_would_repeat_a_completed_descendant() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", vec![child(1, "middle")]);
+    partition.answer("middle", vec![child(1, "paid")]);
+    partition.answer("paid", end(Completed));
+    partition.answer("middle", end(Failed));
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    let handler = partition.handler_of("a");
+    partition.begin_activity(&handler, 1);
+    partition.answer(&handler, end(Completed));
+    partition.pass(request(&["a"], true, 1), &[("a", NeedsPerson(CompletedChild))]);
+    partition.pass(request(&["a", "middle"], true, 1), &[("middle", NeedsPerson(ParentStays))]);
+}
+
+#[test]
+fn a_waiver_a_compensation_and_other_handlers_need_a_person() {
+    let mut waived = with_handler("n", true);
+    let handler = waived.leave_due("a", false, Failed);
+    waived.waive(&handler, "a");
+    let mut terminated = with_handler("n", true);
+    terminated.leave_due("a", true, Terminated);
+    let mut other = with_handler("n", false);
+    other.fail_and_refund("a");
+    let mut saga = TestPartition::upgraded();
+    let ship = saga.begin_activity("a", 1);
+    saga.fail_activity(&ship);
+    saga.answer("a", vec![timer(2, 1), child(3, "refund")]);
+    saga.answer("refund", end(Completed));
+    saga.answer("a", vec![fail("OrderFailed")]);
+    for (mut partition, problem) in [
+        (waived, Waived),
+        (terminated, HandlerTerminated),
+        (other, OtherHandler),
+        (saga, Compensated),
+    ] {
+        partition.pass(request(&["a"], true, 1), &[("a", NeedsPerson(problem))]);
+    }
+}
+
+#[test]
+fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
+    for goes_on_after_failure in [false, true] {
+        let mut partition = with_handler("n", true);
+        partition.answer("a", end(Failed));
+        let handler = partition.handler_of("a");
+        let refund = partition.begin_activity(&handler, 1);
+        partition.fail_activity(&refund);
+        if goes_on_after_failure {
+            partition.answer(&handler, vec![child(2, "release")]);
+            partition.answer("release", end(Completed));
+        }
+        partition.answer(&handler, vec![fail("RuntimeError")]);
+        partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
+        let record = partition.record(&handler);
+        assert_eq!((record.history_events == 0, record.earlier.len()), (goes_on_after_failure, 1));
+        assert!(!partition.try_restart("a"), "the undoing is still due");
+    }
+}
+
+#[test]
+fn a_handler_that_refuses_a_rewound_instance_does_not_block_it() {
+    let mut partition = with_handler("n", true);
+    partition.fail_early("a");
+    partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+    let step = partition.begin_activity("a", 1);
+    partition.fail_activity(&step);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    let handler = partition.handler_of("a");
+    partition.answer(&handler, end(Failed));
+    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(FailedAgain))]);
+    partition.pass(request(&["a"], false, 2), &[("a", Continues)]);
+    assert!(partition.record(&handler).is_waived);
+}
+
+#[test]
+fn a_child_gets_the_place_of_the_retries_that_its_due_undoing_has_refused() {
+    let mut partition = TestPartition::with_children(&["c"]);
+    let handler = partition.leave_due("c", true, Failed);
+    partition.answer("a", vec![child(2, "c")]);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.pass(request(&["a"], true, 1), &[("c", HandlerRunsAgain), ("a", FollowsChildren)]);
+    partition.answer(&handler, end(Completed));
+    partition.pass(request(&["a"], true, 1), &[("c", StartsOver), ("a", Continues)]);
+    partition.answer("c", end(Completed));
+    assert_eq!(partition.child_ends(), (1, 1));
+}
+
+#[test]
+fn a_running_parent_keeps_its_deadline_its_timers_and_its_unread_events() {
+    let mut partition = TestPartition::default();
+    partition.change_rules(|rules| rules.deadlines.extend([("n".into(), 500_000)]));
+    partition.start(start_request("a"));
+    partition.answer("a", vec![child(1, "c"), timer(2, i64::MAX / 2)]);
+    partition.answer("c", end(Failed));
+    partition.answer("a", Vec::new());
+    partition.raise_event("a", "approval");
+    let before = partition.record("a");
+    partition.now += 100 * SECOND;
+    partition.pass(request(&["a"], false, 1), &[("c", Continues), ("a", Continues)]);
+    let after = partition.record("a");
+    assert!(before.deadline.is_some() && before.generation != after.generation);
+    assert_eq!((after.deadline, after.raised_events, after.pending), (before.deadline, 1, 2));
+}

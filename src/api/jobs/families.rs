@@ -1,0 +1,94 @@
+//! The job `repair`. Its filter finds 70 failed children in eight partitions, but their parent should be repaired once.
+//!
+//! So the first match repairs all matches of its family. The attempt of a job never changes, so a second visit after a crash
+//! tries no instance again.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::ErrorReason;
+use tonic::{Code, Status};
+
+use crate::api::Api;
+use crate::api::model::RepairReport;
+use crate::engine::repair::{FamilyPlan, FamilyRequest};
+use crate::engine::state::{JobRecord, JobSpec, SkipReason, SkippedInstance};
+
+/// A runner remembers this many matches. Beyond them, it reads a family again.
+const REMEMBERED_MAX: usize = 100_000;
+
+/// The matches whose families a runner has repaired, each with the reason if nothing was done for it.
+pub(super) type VisitedMatches = BTreeMap<String, Option<SkipReason>>;
+
+impl Api {
+    /// Repairs the families of the targets. Returns the number of changed instances, and the skipped targets.
+    pub(super) async fn repair_families(
+        &self,
+        job: &JobRecord,
+        targets: Vec<String>,
+        visited: &mut VisitedMatches,
+    ) -> Result<(u32, Vec<SkippedInstance>), Status> {
+        let (number, attempt) = (job.number, job.created as u64);
+        let request = FamilyRequest { job: number, attempt, ..self.job_request(&job.spec).await? };
+        if visited.len() > REMEMBERED_MAX {
+            visited.clear();
+        }
+        let (mut changed, mut skipped) = (0, Vec::new());
+        for instance in targets {
+            if !visited.contains_key(&instance) {
+                let mut plan = self.plan_for_match(&instance, &request).await?;
+                if !self.execute_plan(&mut plan, job.spec.payload.clone()).await? {
+                    return Err(ErrorReason::ChangedMeanwhile
+                        .error(format!("the family of {instance} has changed meanwhile")));
+                }
+                changed += plan.changes() as u32;
+                visited.extend(plan.matches);
+            }
+            let reason = visited.get(&instance).copied().flatten();
+            skipped.extend(reason.map(|it| SkippedInstance { instance, reason: it.into() }));
+        }
+        Ok((changed, skipped))
+    }
+
+    /// Shows what the one pass of a job would do.
+    pub(super) async fn plan_families(
+        &self,
+        spec: &JobSpec,
+        targets: Vec<String>,
+    ) -> Result<RepairReport, Status> {
+        let request = FamilyRequest { attempt: u64::MAX, ..self.job_request(spec).await? };
+        let mut all = FamilyPlan::default();
+        for instance in targets {
+            if !all.matches.contains_key(&instance) {
+                all.include(self.plan_for_match(&instance, &request).await?);
+            }
+        }
+        let mut report = RepairReport::of_pass(&all, &request);
+        if report.is_waiting {
+            let text = "a job makes one pass, and does not wait for handlers; run it again when they have completed";
+            report.warnings.push(text.to_owned());
+        }
+        Ok(report)
+    }
+
+    async fn job_request(&self, spec: &JobSpec) -> Result<FamilyRequest, Status> {
+        let hub = spec.filter.hub;
+        Ok(FamilyRequest {
+            hub,
+            filter: Some(spec.filter.clone()),
+            options: self.complete_options(hub, spec.options.clone().unwrap_or_default()).await?,
+            starts_over: spec.starts_over,
+            ..Default::default()
+        })
+    }
+
+    async fn plan_for_match(
+        &self,
+        id: &str,
+        request: &FamilyRequest,
+    ) -> Result<FamilyPlan, Status> {
+        match Box::pin(self.plan_family(id, request.clone())).await {
+            Err(status) if status.code() == Code::NotFound => Ok(FamilyPlan::default()),
+            plan => plan,
+        }
+    }
+}

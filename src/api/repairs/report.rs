@@ -1,0 +1,321 @@
+//! The preview and the result of the repair of a family: "12 continue, 70 start over after their undoing, 1 needs a person".
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::effects::{EffectLine, effect_lines};
+use super::view::affected_steps;
+use crate::engine::repair::{
+    self, FamilyPlan, FamilyRequest, Problem, StepEffect, StepGroup, Verdict,
+};
+
+/// Maximum number of instance ids in a group.
+const IDS_MAX: usize = 1000;
+
+/// Maximum number of names of steps in a sentence.
+const NAMES_MAX: usize = 5;
+
+/// What the repair of an orchestration and its descendants would do, or what one pass has done.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RepairReport {
+    /// Pass it to each further pass of this repair.
+    pub(crate) attempt: String,
+    /// Sentences for people about side effects that run a second time.
+    pub(crate) repeats: Vec<String>,
+    /// The instances by what happens to them. The changes come first.
+    pub(crate) groups: Vec<RepairGroup>,
+    /// Further sentences for people.
+    pub(crate) warnings: Vec<String>,
+    /// Number of the instances that the pass changes. A handler counts for its instance.
+    pub(crate) changes: u32,
+    /// Whether a handler must finish first. Repeat the request until this is false.
+    pub(crate) is_waiting: bool,
+}
+
+/// Instances that a repair treats alike.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RepairGroup {
+    pub(crate) treatment: Treatment,
+    /// For `needsPerson`: why, as a word for programs, such as `parentWentOn`. Later versions may add words.
+    pub(crate) reason: Option<String>,
+    pub(crate) count: u32,
+    /// For people: continues a sentence that begins with the count. The wording can change.
+    pub(crate) text: String,
+    /// At most 1,000.
+    pub(crate) instance_ids: Vec<String>,
+}
+
+/// `continues`: as in a rewind, or a running parent waits for its children again. `startsOver`: it gets a new first turn.
+/// `handlerRunsAgain`: its undoing is due. `startsOverAfterUndoing`: only in a preview; its handler runs, and a later pass lets it
+/// start over. `waits`: a handler runs. `continuesAfterChildren`: a later pass continues it with its children. `isUndone`: only
+/// `startOver` repairs it. `staysWithChildren`: the failure of a child stays. `stays`: it was cancelled or terminated.
+/// `needsPerson`: see `reason`.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Treatment {
+    Continues,
+    StartsOver,
+    HandlerRunsAgain,
+    StartsOverAfterUndoing,
+    Waits,
+    ContinuesAfterChildren,
+    IsUndone,
+    StaysWithChildren,
+    Stays,
+    NeedsPerson,
+}
+
+impl Treatment {
+    /// Whether a pass does this, and does not only report it.
+    pub(crate) fn is_change(self) -> bool {
+        self <= Treatment::HandlerRunsAgain
+    }
+
+    fn of(verdict: &Verdict, is_preview: bool) -> (Treatment, Option<Problem>) {
+        use repair::Treatment as Chosen;
+        let treatment = match verdict.treatment {
+            Chosen::HandlerRunsAgain | Chosen::Waits if is_preview && verdict.goes_on_later => {
+                Treatment::StartsOverAfterUndoing
+            }
+            Chosen::FollowsChildren if verdict.goes_on_later => Treatment::ContinuesAfterChildren,
+            Chosen::Continues => Treatment::Continues,
+            Chosen::StartsOver => Treatment::StartsOver,
+            Chosen::HandlerRunsAgain => Treatment::HandlerRunsAgain,
+            Chosen::Waits => Treatment::Waits,
+            Chosen::IsUndone => Treatment::IsUndone,
+            Chosen::FollowsChildren => Treatment::StaysWithChildren,
+            Chosen::Stays => Treatment::Stays,
+            Chosen::NeedsPerson(problem) => return (Treatment::NeedsPerson, Some(problem)),
+        };
+        (treatment, None)
+    }
+
+    /// Continues a sentence that begins with this count.
+    pub(crate) fn text(self, count: u32) -> &'static str {
+        let [one, many] = match self {
+            Treatment::Continues => ["continues", "continue"],
+            Treatment::StartsOver => ["starts over", "start over"],
+            Treatment::HandlerRunsAgain => ["runs its handler again", "run their handlers again"],
+            Treatment::StartsOverAfterUndoing => {
+                ["starts over after its undoing", "start over after their undoing"]
+            }
+            Treatment::Waits => {
+                ["waits for a handler or its parent", "wait for a handler or their parent"]
+            }
+            Treatment::ContinuesAfterChildren => {
+                ["continues after its children", "continue after their children"]
+            }
+            Treatment::IsUndone => {
+                ["was undone, and can only start over", "were undone, and can only start over"]
+            }
+            Treatment::StaysWithChildren => {
+                ["stays failed, because a child does", "stay failed, because a child does"]
+            }
+            Treatment::Stays => {
+                ["was cancelled or terminated, and stays", "were cancelled or terminated, and stay"]
+            }
+            Treatment::NeedsPerson => ["needs a person", "need a person"],
+        };
+        if count == 1 { one } else { many }
+    }
+}
+
+/// Returns the word for programs, and the explanation for people.
+fn describe(problem: Problem) -> (&'static str, &'static str) {
+    match problem {
+        Problem::FailedAgain => {
+            ("failedAgain", "failed again; remove the cause, and repair once more")
+        }
+        Problem::HandlerFailedAgain => (
+            "handlerFailedAgain",
+            "the handler has failed again; remove the cause and repair once more, or waive it",
+        ),
+        Problem::Compensated => (
+            "compensated",
+            "the code has begun new steps after a failure, such as a refund; read the steps, and choose a reset or a rewind",
+        ),
+        Problem::LocksLost => ("locksLost", "failed inside a critical section; reset to the lock"),
+        Problem::RewindRefused => {
+            ("rewindRefused", "the history does not allow a rewind; its preview says why")
+        }
+        Problem::Waived => ("waived", "the undoing was waived, so only you know what is in effect"),
+        Problem::OtherHandler => {
+            ("otherHandler", "a handler without --undoes has run; if it has undone nothing, rewind")
+        }
+        Problem::HandlerTerminated => {
+            ("handlerTerminated", "the handler was terminated; restart or waive it")
+        }
+        Problem::HandlerLost => {
+            ("handlerLost", "the undoing is due, but the handler was deleted; settle and waive it")
+        }
+        Problem::OutdatedHandler => (
+            "outdatedHandler",
+            "the instance of this handler may have run again; restart it with --undo-anyway, or waive it",
+        ),
+        Problem::CompletedChild => {
+            ("completedChild", "undone, but starting over would repeat a completed child")
+        }
+        Problem::RunningChild => {
+            ("runningChild", "a child still runs; wait for it, or terminate it")
+        }
+        Problem::UnsafeChild => (
+            "unsafeChild",
+            "starting over would repeat a child that was terminated or purged, or that needs a person",
+        ),
+        Problem::RunsOnce => ("runsOnce", "starting over would repeat a name with the rule once"),
+        Problem::CancelledByFailure => (
+            "cancelledByFailure",
+            "cancelled by the failure of an ancestor, and not undone by a handler of its own",
+        ),
+        Problem::Missing => ("missing", "purged or replaced, so nobody knows what it has done"),
+        Problem::IdInUse => ("idInUse", "never started, because another instance had the id"),
+        Problem::ParentWentOn => {
+            ("parentWentOn", "the parent has begun a new step since the failure, or the timer of a retry")
+        }
+        Problem::ParentIsBusy => (
+            "parentIsBusy",
+            "the parent has an open activity, entity call or lock; try again when that has ended",
+        ),
+        Problem::ParentCompleted => {
+            ("parentCompleted", "the parent has completed without this result")
+        }
+        Problem::ParentStays => ("parentStays", "the parent has stopped, and does not go on"),
+        Problem::ParentGone => ("parentGone", "the parent was purged, or has forgotten this child"),
+    }
+}
+
+impl RepairReport {
+    /// Also says what the later passes will do.
+    pub(crate) fn preview(plan: &FamilyPlan, request: &FamilyRequest) -> RepairReport {
+        RepairReport::new(plan, request, true)
+    }
+
+    pub(crate) fn of_pass(plan: &FamilyPlan, request: &FamilyRequest) -> RepairReport {
+        RepairReport::new(plan, request, false)
+    }
+
+    fn new(plan: &FamilyPlan, request: &FamilyRequest, is_preview: bool) -> RepairReport {
+        let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for verdict in &plan.verdicts {
+            members.entry(Treatment::of(verdict, is_preview)).or_default().push(&verdict.instance);
+        }
+        let group = |((treatment, problem), ids): ((Treatment, Option<Problem>), Vec<&String>)| {
+            let (count, problem) = (ids.len() as u32, problem.map(describe));
+            let explanation = problem.map(|(_, text)| format!(": {text}")).unwrap_or_default();
+            RepairGroup {
+                treatment,
+                reason: problem.map(|(word, _)| word.to_owned()),
+                count,
+                text: format!("{}{explanation}", treatment.text(count)),
+                instance_ids: ids.into_iter().take(IDS_MAX).cloned().collect(),
+            }
+        };
+        let is_waiting = plan.verdicts.iter().any(|it| {
+            matches!(it.treatment, repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits)
+        });
+        RepairReport {
+            attempt: format!("{:016x}", request.attempt),
+            repeats: repeats(plan),
+            groups: members.into_iter().map(group).collect(),
+            warnings: warnings(plan, request),
+            changes: plan.changes() as u32,
+            is_waiting,
+        }
+    }
+
+    pub(crate) fn has(&self, treatment: Treatment) -> bool {
+        self.groups.iter().any(|it| it.treatment == treatment)
+    }
+
+    /// Returns a text such as `12 continue, 1 needs a person`.
+    pub(crate) fn summary(&self) -> String {
+        let mut counts: BTreeMap<_, u32> = BTreeMap::new();
+        for group in &self.groups {
+            *counts.entry(group.treatment).or_default() += group.count;
+        }
+        let parts = counts.into_iter().map(|(it, count)| format!("{count} {}", it.text(count)));
+        Vec::from_iter(parts).join(", ")
+    }
+}
+
+fn repeats(plan: &FamilyPlan) -> Vec<String> {
+    let starts_over = |it: &&Verdict| match it.treatment {
+        repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits => it.goes_on_later,
+        treatment => treatment == repair::Treatment::StartsOver,
+    };
+    let mut texts = Vec::new();
+    if let count @ 1.. = plan.verdicts.iter().filter(starts_over).count() {
+        let instances = if count == 1 { "instance" } else { "instances" };
+        texts.push(format!(
+            "all steps of {count} undone {instances} run again{}; earlier events do not arrive again, and only generated \
+             keys are new, so for a key from the input, a service could answer with the receipt that was refunded",
+            such_as(&plan.undone_steps)
+        ));
+    }
+    if !plan.handler_steps.is_empty() {
+        texts.push(format!(
+            "handlers start from their beginning, so their completed steps run again{}",
+            such_as(&plan.handler_steps)
+        ));
+    }
+    let lines = effect_lines(&affected_steps("", plan.steps.clone())).into_iter();
+    texts.extend(
+        lines
+            .filter(|it| it.is_repeat)
+            .map(|EffectLine { text, .. }| text.trim_end_matches('.').to_owned()),
+    );
+    texts
+}
+
+/// Returns a text such as `, such as hold (70 times)`.
+fn such_as(steps: &[StepGroup]) -> String {
+    let name = |it: &StepGroup| match it.count {
+        1 => it.name.clone(),
+        count => format!("{} ({count} times)", it.name),
+    };
+    let names: Vec<_> = steps.iter().take(NAMES_MAX).map(name).collect();
+    if names.is_empty() { String::new() } else { format!(", such as {}", names.join(", ")) }
+}
+
+fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
+    let count =
+        |effect| plan.steps.iter().filter(|it| it.effect() == effect).map(|it| it.count).sum();
+    let timer_advice = match request.options.shifts_timers {
+        true => "",
+        false => "; --shift-timers gives new time",
+    };
+    let lines: [(u32, [&str; 2], &str); 3] = [
+        (
+            plan.parents_with_failure,
+            [
+                "parent keeps the failure of a child, and may fail again",
+                "parents keep the failure of a child, and may fail again",
+            ],
+            "",
+        ),
+        (
+            count(StepEffect::StaysFailed),
+            ["failed step does not run again", "failed steps do not run again"],
+            ", because the orchestrator has ended with an error of its own; --repeat-failed changes that",
+        ),
+        (
+            count(StepEffect::FiresAtOnce),
+            ["timer is overdue, and fires at once", "timers are overdue, and fire at once"],
+            timer_advice,
+        ),
+    ];
+    let mut texts: Vec<_> = (lines.into_iter().filter(|(count, ..)| *count > 0))
+        .map(|(count, words, rest)| format!("{count} {}{rest}", words[usize::from(count > 1)]))
+        .collect();
+    if plan.is_truncated {
+        texts.push(
+            "the family is too large or too deep for one repair; repair its lower parents one by one"
+                .to_owned(),
+        );
+    }
+    texts
+}

@@ -1,0 +1,50 @@
+//! Shows why a rewind, a reset or a restart is refused: a short sentence, and the button that leads on.
+
+use maud::{Markup, html};
+
+use crate::api::model::{Obstacle, RepairPreview, skip_text};
+use crate::engine::state::SkipReason;
+use crate::http::dashboard::page::Page;
+use crate::http::dashboard::parts::text::sentence;
+use crate::http::dashboard::parts::{form_button, instance_link};
+
+/// `id` is the instance that the user wants to repair.
+pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {
+    let (Some(Obstacle { reason, instance }), Some(refusal)) =
+        (&preview.obstacle, &preview.refusal)
+    else {
+        return html! {};
+    };
+    let form = |name: &str, id: &str| page.links.page(name).with("id", id);
+    let repair = |id: &str| form_button(&form("repair", id), "Repair…");
+    let way_out = match reason {
+        SkipReason::DueUndoing => {
+            html! { (repair(id)) (form_button(&form("waive", instance), "Waive…")) }
+        }
+        SkipReason::UndoneAncestor => repair(instance),
+        SkipReason::OutdatedHandler => {
+            form_button(&page.here().with("undo-anyway", "yes"), "Undo anyway…")
+        }
+        SkipReason::NewSteps
+        | SkipReason::LocksLost
+        | SkipReason::Terminated
+        | SkipReason::NoSuchStep
+        | SkipReason::NoSuchEvent
+        | SkipReason::InCriticalSection
+            if instance == id =>
+        {
+            form_button(&form("reset", id), "Choose a step for a reset…")
+        }
+        // The repair leaves a descendant that it cannot help, and goes on with the others.
+        _ if instance != id || *reason == SkipReason::Undone => repair(id),
+        _ => html! { a.button href=(page.links.instance(id)) { "Show its steps" } },
+    };
+    html! {
+        p.problem {
+            @if instance != id { "Because of " (instance_link(&page.links, instance)) ": " }
+            (skip_text(*reason))
+        }
+        p.actions { (way_out) }
+        details { summary { "Details" } p { (sentence(refusal)) } }
+    }
+}

@@ -1,0 +1,113 @@
+//! Due undoings, the rule `once`, unawaited activities and the repair of families, while a cluster is upgraded (S24 to S26).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use durahub::engine::command::Feature;
+use harness::actions::{complete, fail, failure, schedule_task, start_child};
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::server::previous_binary;
+use harness::wait::until_time;
+use harness::{Program, WorkerOptions};
+use serde_json::Value;
+
+use super::command_sets::wait_for_confirmed_set;
+use super::retries::durahub;
+
+/// The bank refuses payments and refunds alike. No worker has the activity `mail`.
+fn program(is_down: &Arc<AtomicBool>) -> Program {
+    let is_down = is_down.clone();
+    let end = |result| match result {
+        Ok(_) => vec![complete(2, "done")],
+        Err(error) => vec![fail(2, error)],
+    };
+    let call_bank =
+        move |result: Option<_>| result.map_or_else(|| vec![schedule_task(1, "bank", "")], end);
+    Program::new()
+        .orchestrator("Run", move |history| {
+            history
+                .result(1)
+                .map_or_else(|| vec![start_child(1, history.input(), "Payout", "")], end)
+        })
+        .orchestrator("Payout", move |history| call_bank(history.result(1)))
+        .orchestrator("undo", move |history| call_bank(history.result(1)))
+        .orchestrator("Hasty", |_| vec![schedule_task(1, "mail", ""), fail(2, failure("Bug", ""))])
+        .activity("bank", move |_| match is_down.load(Ordering::SeqCst) {
+            true => Err(failure("ConnectionError", "the bank is down")),
+            false => Ok(String::new()),
+        })
+}
+
+/// Runs a command, checks its exit code, and returns all that it has printed.
+#[track_caller]
+fn expect(cluster: &Cluster, code: i32, line: &str) -> String {
+    let output = durahub(cluster, &line.split(' ').collect::<Vec<_>>());
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {text}");
+    text
+}
+
+fn count(cluster: &Cluster, filter: &str) -> u64 {
+    let answer = expect(cluster, 0, &format!("instance list {filter} --count --output json"));
+    serde_json::from_str::<Value>(&answer).unwrap()["count"].as_u64().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn the_rules_of_undoings_wait_for_the_last_node_of_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    let (client, is_down) = (cluster.client(1), Arc::new(AtomicBool::new(true)));
+    let options = WorkerOptions::default().serving(&["Run", "Payout", "undo", "Hasty"], &["bank"]);
+    let _worker = program(&is_down).run(&client, options);
+    expect(&cluster, 0, "hub handler default --orchestration Payout --on-failure undo --undoes");
+    for name in ["repaired", "waived", "purged", "restarted"] {
+        client.start(name, "Run", &format!("{name}-payout")).await;
+        client.wait(name).await;
+    }
+    client.start("hasty", "Hasty", "").await;
+    client.wait("hasty").await;
+
+    for line in [
+        "instance repair repaired",
+        "job create repair status:failed --dry-run",
+        "instance waive waived-payout",
+        "instance list due:yes",
+        "instance list handler:no",
+        "hub limit default --orchestration Payout --once yes",
+    ] {
+        assert!(expect(&cluster, 4, line).contains("finish the upgrade"), "{line}");
+    }
+    // The old replicas would accept these commands, so the new ones must too.
+    expect(&cluster, 0, "instance purge purged-payout");
+    expect(&cluster, 0, "instance restart restarted-payout");
+    client.wait("restarted-payout").await;
+    assert!(cluster.client(3).get("purged-payout").await.is_none());
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    for id in 1..=3 {
+        wait_for_confirmed_set(&cluster, id, Feature::FamilyRepairs.command_set()).await;
+    }
+    is_down.store(false, Ordering::SeqCst);
+    assert_eq!(count(&cluster, "due:yes"), 5);
+    expect(&cluster, 0, "hub limit default --orchestration Payout --once yes");
+    expect(&cluster, 0, "instance repair repaired --start-over");
+    assert_eq!(client.output_of_long_run("repaired").await, "done");
+    assert!(expect(&cluster, 4, "instance restart repaired").contains("the rule once"));
+    expect(&cluster, 4, "instance purge waived-payout");
+    expect(&cluster, 0, "instance waive waived-payout");
+    expect(&cluster, 0, "instance purge waived-payout");
+    assert!(expect(&cluster, 4, "instance restart purged").contains("is not undone"));
+    assert!(
+        expect(&cluster, 4, "instance repair purged --start-over").contains("purged or replaced")
+    );
+
+    assert!(expect(&cluster, 0, "instance steps hasty").contains("open, not awaited"));
+    expect(&cluster, 0, "instance terminate hasty");
+    let is_dropped = async || expect(&cluster, 0, "instance steps hasty").contains("dropped");
+    until_time(CLUSTER_LIMIT, "the mail is dropped", is_dropped).await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
