@@ -124,6 +124,61 @@ def payment(ctx, data):
     return (yield from run_steps(ctx, data))
 
 
+def inspect(_, step):
+    """An inspection fails as long as it is broken. A glitch fails only once."""
+    checks[step["case"], step["name"]] += 1
+    if step["kind"] in world_of(step["case"])["broken"] and (step["kind"] == "inspect" or checks[step["case"], step["name"]] == 1):
+        raise RuntimeError("declined")
+
+
+def run_part(ctx, part):
+    """Runs a part of family_programs.py. Returns the keys of the seats and the charges on which the code relies."""
+    case, run = part["case"], ctx.new_uuid()[:8]
+    keys, charges = [], []
+
+    def begin(step):
+        kind = step["kind"]
+        if "stages" in step:
+            options = {"instance_id": f"{case}-{step['name']}", "retry_policy": RETRIES if step.get("isRetried") else None}
+            return ctx.call_sub_orchestrator(kind, input={**step, "case": case, "parentRun": run}, **options)
+        if kind == "timer":
+            return ctx.create_timer(timedelta(milliseconds=200))
+        if kind == "approval":
+            return ctx.wait_for_external_event("approval")
+        if kind in ("inspect", "glitch"):
+            return ctx.call_activity("inspect", input={**step, "case": case})
+        key = " ".join([case, run, "hall", step["name"], ctx.new_uuid()])
+        charges.extend([key] * (kind == "charge"))
+        return ctx.call_activity(kind, input={"key": key})
+
+    ctx.set_custom_status(run)
+    for steps in part["stages"]:
+        pending, failed = {begin(step): step for step in steps}, {}
+        while pending and not (failed and part["join"] == "first"):
+            first = yield task.when_any(list(pending))
+            step = pending.pop(first)
+            if not first.is_failed:
+                keys += first.get_result() or []
+            elif not step.get("isOptional"):
+                failed[first] = step
+        if failed and part.get("compensates"):
+            for key in charges:
+                yield ctx.call_activity("refund", input=key)
+        if failed and part["join"] == "count" and all("stages" in it for it in failed.values()):
+            raise RuntimeError(f"{len(failed)} of {len(steps)} failed")
+        if failed:
+            raise next(iter(failed)).get_exception()
+    return keys
+
+
+def insured(ctx, part):
+    return (yield from run_part(ctx, part))
+
+
+def uninsured(ctx, part):
+    return (yield from run_part(ctx, part))
+
+
 def payout(ctx, case):
     """The new code lacks the first step and the last wait."""
     is_new = world_of(case)["isNew"]
@@ -170,9 +225,9 @@ logging.disable(logging.CRITICAL)
 services = [service("reserve", 0.05), service("charge", 0.15), service("release", 0.25), service("refund", 0.05), service("fee", 0)]
 for endpoint, hub in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
     worker = DurableTaskSchedulerWorker(host_address=endpoint, taskhub=hub, token_credential=None, secure_channel=False)
-    for function in [order, purchase, booking, payment, payout, inbox, audit, undo_order, manual["transfer"]]:
+    for function in [order, purchase, booking, payment, insured, uninsured, payout, inbox, audit, undo_order, manual["transfer"]]:
         worker.add_orchestrator(function)
-    for function in [*services, check, admit, screen]:
+    for function in [*services, check, inspect, admit, screen]:
         worker.add_activity(function)
     worker.add_entity(account)
     worker.start()

@@ -1,8 +1,9 @@
 """Runs random programs with a real worker, and checks their side effects.
 
-    run.py (repairs|cancels|ledger|scenes)[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
+    run.py (repairs|cancels|ledger|families|scenes)[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
 
-Each seed from FIRST up to END is one case. The worker gets a folder, and then pairs of an endpoint and a task hub.
+Each seed from FIRST up to END is one case. In the ledger, an even seed also has a family, and `families` runs only those.
+The worker gets a folder, and then pairs of an endpoint and a task hub.
 In each third case, the server retries activities. This needs a worker that gives each call a key, and says so in its first line.
 EFFECT_CASES_AT_ONCE sets how many cases run at the same time. EFFECT_OLD_SERVER=1 leaves out what version 0.1.1 lacks.
 """
@@ -22,13 +23,14 @@ from case import Case
 from checker import Violation
 from hub import Hub, HubWithKills
 from ledger import LedgerCase
+from ledger_family import FamilyCase, never_seen
 from ledger_repairs import IS_OLD_SERVER, RepairCase
 from scenes import Scene
 
 # Each case has a task hub of its own, because it changes settings and limits.
 CASES_AT_ONCE = int(os.environ.get("EFFECT_CASES_AT_ONCE", "8"))
 # The seeds take turns among the classes of a kind.
-KINDS = {"repairs": [Case], "cancels": [CancelCase], "ledger": [LedgerCase, RepairCase], "scenes": [Scene]}
+KINDS = {"repairs": [Case], "cancels": [CancelCase], "ledger": [LedgerCase, RepairCase], "families": [], "scenes": [Scene]}
 
 
 def copy_lines(output, folder):
@@ -44,6 +46,9 @@ def main():
     kind, with_kills, _ = sys.argv[1].partition("-with-kills")
     classes, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
     seeds = range(*map(int, sys.argv[2].split("..")))
+    has_families = kind in ("ledger", "families") and not IS_OLD_SERVER
+    families = [(seed, FamilyCase) for seed in seeds if has_families and seed % 2 == 0]
+    cases = sorted([(seed, classes[seed % len(classes)]) for seed in seeds if classes] + families, key=lambda it: it[0])
     nodes = [it.split(",") for it in sys.argv[3:separator]]
     hubs, arguments = queue.Queue(), []
     for number in range(CASES_AT_ONCE):
@@ -53,17 +58,17 @@ def main():
         arguments += [nodes[(number + 1) % len(nodes)][0], hub.name]
     actions = Counter()
 
-    def run_case(seed):
+    def run_case(seed, new_case):
         hub = hubs.get()
         has_retries = seed % 3 == 0 and "with keys" in greeting and not IS_OLD_SERVER
-        case = classes[seed % len(classes)](seed, hub, folder, has_retries)
+        case = new_case(seed, hub, folder, has_retries)
         try:
             case.run()
             actions.update(words[1] for words in case.lines() if words[0] == ">")
             return True
         except Exception as error:
             problem = str(error) if isinstance(error, Violation) else traceback.format_exc()
-            print(f"SEED {seed} FAILED: {problem}\n{case.report()}\n", flush=True)
+            print(f"SEED {seed} FAILED in {new_case.__name__}: {problem}\n{case.report()}\n", flush=True)
             return False
         finally:
             case.clean_up()
@@ -77,11 +82,13 @@ def main():
                 assert greeting.startswith("started"), "the worker did not start"
                 threading.Thread(target=copy_lines, args=(worker.stdout, folder), daemon=True).start()
                 with ThreadPoolExecutor(CASES_AT_ONCE) as pool:
-                    passed = sum(pool.map(run_case, seeds))
+                    passed = sum(pool.map(lambda it: run_case(*it), cases))
             finally:
                 worker.kill()
-    print(f"{passed} of {len(seeds)} programs have passed. Actions: {dict(actions.most_common())}")
-    return passed == len(seeds)
+    print(f"{passed} of {len(cases)} programs have passed. Actions: {dict(actions.most_common())}")
+    if missing := never_seen(actions, len(families)):
+        print(f"NO FAMILY HAS SHOWN: {missing}")
+    return passed == len(cases) and not missing
 
 
 sys.exit(0 if main() else 1)
