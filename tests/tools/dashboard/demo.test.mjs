@@ -6,7 +6,7 @@ import fs from "node:fs";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
 import { findings } from "./axe.mjs";
-import { follow, link, listedIds, moreButton, shows } from "./reading.mjs";
+import { follow, link, listedIds, shows } from "./reading.mjs";
 import { DURAHUB, cleanUp, launchBrowser, startProcess, temporaryFolder, until, withPage } from "./support.mjs";
 
 after(cleanUp);
@@ -47,11 +47,10 @@ pageTest("A cancel refunds an order.", async (page) => {
   await shows(page, "#panel", /"refunded": \d+/);
 });
 
-pageTest("A rewind repairs the order with the wrong address.", async (page) => {
+pageTest("A repair continues the order with the wrong address.", async (page) => {
   await page.goto(await printedUrl("/order-4"));
   await shows(page, "#headline", /^Failed .*InvalidAddress/);
-  await moreButton(page).click();
-  await link(page, "Rewind…").click();
+  await link(page, "Repair…").click();
   await follow(page.locator("#action .primary"));
   await shows(page, "#headline", /^(?!Failed)/);
 });

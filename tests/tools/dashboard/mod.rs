@@ -44,7 +44,7 @@ macro_rules! test_files {
 }
 
 test_files! {
-    accessibility actions cluster commands demo health hostile jobs live questions rest retries
-    security selections typed
+    accessibility actions cluster commands demo families health hostile jobs live questions rest
+    retries security selections typed
     #[ignore = "run it with: .ci/run platforms"] powershell
 }

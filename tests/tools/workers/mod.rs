@@ -15,6 +15,7 @@ macro_rules! cases {
 }
 
 mod bad_items;
+mod families;
 mod faults;
 mod large_inputs;
 mod names;
