@@ -4,7 +4,6 @@ use durahub_proto::{Text, wire};
 
 use super::TurnId;
 use crate::repair::StepRef;
-use crate::state::message::ChildRef;
 use crate::state::{InstanceKey, InstanceRecord};
 
 /// Rewinds a failed orchestration, or resets an orchestration to a step (contract section 4.10).
@@ -59,12 +58,12 @@ pub struct RepairPlan {
     /// The generation that the sender has examined. Any other one stays as it is.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// The children whose failures it takes back. It keeps those of all others.
+    /// The children whose failures it takes back. All others give their failures again, or it keeps them.
     #[prost(message, repeated, tag = "3")]
     pub children: Vec<PlannedChild>,
     /// The new value of [`InstanceRecord::last_repair`].
-    #[prost(fixed64, tag = "4")]
-    pub attempt: u64,
+    #[prost(int64, tag = "4")]
+    pub time: i64,
     /// Number of the job that makes the repair, or 0.
     #[prost(uint32, tag = "5")]
     pub job: u32,
@@ -76,11 +75,8 @@ pub struct PlannedChild {
     /// Number of the parent's record for the step that gets the new result.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// The reference that the child holds. It is that of an earlier attempt if the start of the last one was refused.
-    #[prost(message, required, tag = "2")]
-    pub link: ChildRef,
     /// What happens to the child.
-    #[prost(message, required, tag = "3")]
+    #[prost(message, required, tag = "2")]
     pub plan: RepairPlan,
 }
 

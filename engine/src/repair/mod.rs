@@ -137,7 +137,7 @@ impl Rewrite {
         }
     }
 
-    /// Computes a rewind that takes back the failures of some children only. A running orchestration can do this too.
+    /// Computes how a parent takes back the failures of children. If it runs, it does so only for those in the plan.
     /// `is_planned` gets the number of a child's record.
     pub(crate) fn of_parent(
         history: &History,
@@ -146,7 +146,7 @@ impl Rewrite {
         is_planned: &dyn Fn(u64) -> bool,
     ) -> Result<Rewrite, Refusal> {
         Rewrite::checked(history, record, Request::Rewind, || match record.is_terminal() {
-            true => take_back::after_failure(history, record, options, is_planned),
+            true => take_back::after_failure(history, record, options),
             false => take_back::while_running(history, record, is_planned),
         })
     }

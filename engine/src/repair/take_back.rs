@@ -1,45 +1,39 @@
 //! A parent takes back the failures of the children that a plan names, and keeps all others.
 
-use std::collections::BTreeSet;
-
 use super::rewind::rewind;
 use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind};
 use crate::command::RepairOptions;
+use crate::state::message::ChildRef;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
-/// Like a rewind, but a child's failure is taken back even if the parent has ended with an error of its own, such as
-/// "71 of 200 failed".
-///
-/// The failures that stay leave the history too, and arrive again. So the history is that of a rewind, without the timers with
-/// which a retry policy has answered any of them.
+/// The error types with which the engine refuses the start of a child, because its id is in use.
+const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce"];
+
+/// Like a rewind, but the failures of children are taken back even if the parent has ended with an error of its own, such as
+/// "71 of 200 failed". A child that is in no plan gives its failure again.
 pub(super) fn after_failure(
     history: &History,
     record: &InstanceRecord,
     options: &RepairOptions,
-    is_planned: &dyn Fn(u64) -> bool,
 ) -> Result<Rewrite, Refusal> {
     let plain = rewind(history, record, Some(options))?;
     if let Some((forgotten, _)) = plain.children.iter().find(|(_, it)| *it == ChildNeed::Ended) {
         return Err((SkipReason::RunningChild, vec![*forgotten]));
     }
-    let repeats_all = RepairOptions { repeats_failed: true, ..options.clone() };
-    let mut rewrite = rewind(history, record, Some(&repeats_all))?;
-    let failed = rewrite.steps_with(StepEffect::Repeats);
-    if failed.iter().all(|number| history.steps[*number].child.is_none()) {
+    let is_own = |number: &usize| history.steps[*number].child.is_none();
+    let mut kept = plain.steps_with(StepEffect::StaysFailed);
+    if kept.iter().all(is_own) {
         return Ok(plain);
     }
-    let own_kept = plain.steps_with(StepEffect::StaysFailed);
-    let stays = |number: &usize| match &history.steps[*number].child {
-        Some((item, _)) => !is_planned(item.number),
-        None => own_kept.contains(number),
-    };
-    let kept: BTreeSet<_> = failed.into_iter().filter(stays).collect();
+    kept.retain(is_own);
+    let repeats_all = RepairOptions { repeats_failed: true, ..options.clone() };
+    let mut rewrite = rewind(history, record, Some(&repeats_all))?;
+    // These failures arrive again, because the rewind has removed the timers with which a retry policy has answered them.
     for step in kept.iter().map(|number| &history.steps[*number]) {
         rewrite.removed.remove(&step.first);
         rewrite.inbox.extend(step.last);
     }
     rewrite.inbox.sort_unstable();
-    rewrite.children.retain(|(number, _)| !kept.contains(number));
     for (_, effect) in rewrite.effects.iter_mut().filter(|(number, _)| kept.contains(number)) {
         *effect = StepEffect::StaysFailed;
     }
@@ -63,11 +57,11 @@ pub(super) fn while_running(
         return Err((SkipReason::OpenStep, vec![open]));
     }
     let mut rewrite = Rewrite { end: history.stored, only_waits: true, ..Default::default() };
-    let last_request = last_request(history);
+    let last_reaction = last_reaction(history);
     for (number, step) in history.steps.iter().enumerate() {
         let is_taken_back = step.child.as_ref().is_some_and(|(item, _)| is_planned(item.number))
             && history.failure(step).is_some();
-        if is_taken_back && step.last < Some(last_request) {
+        if is_taken_back && (step.is_retried || step.last < Some(last_reaction)) {
             return Err((SkipReason::NewSteps, vec![number]));
         }
         if is_taken_back {
@@ -86,10 +80,37 @@ pub(super) fn while_running(
     Ok(rewrite)
 }
 
-/// Returns the last event with which the orchestrator has begun a step, or has released a lock.
-pub(super) fn last_request(history: &History) -> usize {
-    let requests = history.steps.iter().filter(|step| step.kind.is_request());
-    requests.map(|step| step.unlock.unwrap_or(step.first)).max().unwrap_or(0)
+/// Returns the last event after which a running orchestrator may have gone another way without an earlier failure.
+///
+/// That is each new step, but not the retry of a sibling. A timer or an event counts too: it has lost a race against the failure,
+/// and would now win it.
+pub(super) fn last_reaction(history: &History) -> usize {
+    let reaction = |step: &Step| match step.kind {
+        _ if step.retries.is_some() || step.is_retry_timer => None,
+        StepKind::EventReceived => Some(step.first).filter(|event| *event < history.stored),
+        StepKind::Timer => step.last.or(Some(step.first)),
+        kind => kind.is_request().then(|| step.unlock.unwrap_or(step.first)),
+    };
+    history.steps.iter().filter_map(reaction).max().unwrap_or(0)
+}
+
+impl History {
+    pub(super) fn is_refused_start(&self, step: &Step) -> bool {
+        self.failure(step).flatten().is_some_and(|it| REFUSED_STARTS.contains(&&*it.error_type))
+    }
+
+    /// While the undoing of a child is due, the retries of its parent are refused, and the child keeps the reference of its own
+    /// attempt. Returns that attempt and its reference, for a step that was refused, or whose refusal may not have arrived.
+    pub(crate) fn earlier_attempt(&self, step: &Step) -> Option<(usize, ChildRef)> {
+        let (_, child) = step.child.as_ref()?;
+        if step.last.is_some() && !self.is_refused_start(step) {
+            return None;
+        }
+        let mut attempts = std::iter::successors(step.retries, |it| self.steps[*it].retries);
+        let started = attempts.find(|it| !self.is_refused_start(&self.steps[*it]))?;
+        let (item, earlier) = self.steps[started].child.as_ref()?;
+        (earlier.instance == child.instance).then(|| (started, earlier.link(item)))
+    }
 }
 
 fn is_open_work(step: &Step) -> bool {

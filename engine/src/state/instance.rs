@@ -275,10 +275,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "121")]
     pub is_outdated: bool,
-    /// Identifies the last repair of a family that has changed this orchestration. Its further passes do not try again.
+    /// Time of the last repair of a family that has changed this orchestration, or 0. No attempt from before it tries again.
     #[doc(hidden)]
-    #[prost(fixed64, tag = "122")]
-    pub last_repair: u64,
+    #[prost(int64, tag = "122")]
+    pub last_repair: i64,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

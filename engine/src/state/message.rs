@@ -316,6 +316,14 @@ pub struct RewindMessage {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "6")]
     pub plan: Option<Box<RepairPlan>>,
+    /// With a plan: the reference that the child holds instead, if its start for this attempt was refused.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "7")]
+    pub earlier_link: Option<ChildRef>,
+    /// With a plan: the failure that the parent has taken back. It gets it again if the child no longer exists.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "8")]
+    pub failure: Option<Box<wire::TaskFailureDetails>>,
 }
 
 /// Sends an operation to an entity.

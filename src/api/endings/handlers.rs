@@ -152,12 +152,14 @@ impl HubView {
         }
         let names = Vec::from_iter(names).join(", ");
         let names = if names.is_empty() { names } else { format!(" ({})", excerpt(&names)) };
-        let whose = match handlers.len() {
-            1 => format!("the handler {first}"),
-            count => format!("{count} handlers, such as {first}"),
-        };
-        Some(format!(
-            "the steps of {whose}{names} stay in effect; if a handler has undone a step, reset to the first such step"
-        ))
+        Some(match handlers.len() {
+            1 => format!(
+                "the steps of the handler {first}{names} stay in effect; if it has undone a step, reset to the first such step"
+            ),
+            // These are often the handlers of children, and a reset to a child would repeat its siblings.
+            count => format!(
+                "the steps of {count} handlers{names} stay in effect; one of them is {first}"
+            ),
+        })
     }
 }

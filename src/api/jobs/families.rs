@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use durahub_proto::ErrorReason;
 use tonic::{Code, Status};
 
-use crate::api::Api;
 use crate::api::model::RepairReport;
-use crate::engine::repair::{FamilyPlan, FamilyRequest};
+use crate::api::{Api, read_partition};
+use crate::engine::InstanceKey;
+use crate::engine::repair::{FamilyPlan, FamilyRequest, GetDiagnosis};
 use crate::engine::state::{JobRecord, JobSpec, SkipReason, SkippedInstance};
 
 /// A runner remembers this many matches. Beyond them, it reads a family again.
@@ -27,7 +28,7 @@ impl Api {
         targets: Vec<String>,
         visited: &mut VisitedMatches,
     ) -> Result<(u32, Vec<SkippedInstance>), Status> {
-        let (number, attempt) = (job.number, job.created as u64);
+        let (number, attempt) = (job.number, job.created);
         let request = FamilyRequest { job: number, attempt, ..self.job_request(&job.spec).await? };
         if visited.len() > REMEMBERED_MAX {
             visited.clear();
@@ -55,7 +56,7 @@ impl Api {
         spec: &JobSpec,
         targets: Vec<String>,
     ) -> Result<RepairReport, Status> {
-        let request = FamilyRequest { attempt: u64::MAX, ..self.job_request(spec).await? };
+        let request = FamilyRequest { attempt: self.now(), ..self.job_request(spec).await? };
         let mut all = FamilyPlan::default();
         for instance in targets {
             if !all.matches.contains_key(&instance) {
@@ -81,11 +82,26 @@ impl Api {
         })
     }
 
+    /// `status:failed` finds an order and its handler. The order decides for both, because it may continue instead.
+    async fn is_handler_of_match(&self, id: &str, request: &FamilyRequest) -> Result<bool, Status> {
+        let handler = self.record(request.hub, id).await?.filter(|it| it.is_handler());
+        let Some(handled) = handler.and_then(|it| it.handler_of) else { return Ok(false) };
+        let partition = self.0.partitions.of(request.hub, &handled);
+        let at = InstanceKey::new(request.hub, handled);
+        let query = GetDiagnosis { at, filter: request.filter.clone(), ..Default::default() };
+        let found = read_partition(partition, query).await?;
+        let current = found.record.and_then(|it| it.handler);
+        Ok(found.is_match && current.is_some_and(|it| it.instance == id && it.is_due()))
+    }
+
     async fn plan_for_match(
         &self,
         id: &str,
         request: &FamilyRequest,
     ) -> Result<FamilyPlan, Status> {
+        if self.is_handler_of_match(id, request).await? {
+            return Ok(FamilyPlan::default());
+        }
         match Box::pin(self.plan_family(id, request.clone())).await {
             Err(status) if status.code() == Code::NotFound => Ok(FamilyPlan::default()),
             plan => plan,

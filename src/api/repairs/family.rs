@@ -42,8 +42,8 @@ impl HubView {
 
     async fn family_request(&self, options: &FamilyOptions) -> Result<FamilyRequest, Status> {
         let attempt = match &options.attempt {
-            None => (self.api.0.entropy)() | 1,
-            Some(text) => u64::from_str_radix(text, 16).ok().filter(|it| *it > 0).ok_or_else(|| {
+            None => self.api.now(),
+            Some(text) => i64::from_str_radix(text, 16).ok().filter(|it| *it > 0).ok_or_else(|| {
                 Status::invalid_argument(
                     "attempt: is not the value from a preview or a pass; omit it to begin a new repair",
                 )
@@ -80,9 +80,14 @@ impl Api {
         let mut ancestors = self.line_of_ancestors(hub, id).await?;
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.
         while let Some((top, record)) = ancestors.last() {
-            let is_outdated = record.is_handler()
-                && self.refusal_of_undoing(hub, top, false).await?
-                    == Some(SkipReason::OutdatedHandler);
+            let refusal = match record.is_handler() {
+                true => self.refusal_of_undoing(hub, top, false).await?,
+                false => None,
+            };
+            if refusal == Some(SkipReason::Waived) {
+                return Ok(FamilyPlan::default());
+            }
+            let is_outdated = refusal == Some(SkipReason::OutdatedHandler);
             let line = ancestors.iter().rev().map(|(id, _)| id.clone()).collect();
             let request = FamilyRequest { line, is_outdated, now: self.now(), ..request.clone() };
             let family = self.read_family(Family::new(request)).await?;

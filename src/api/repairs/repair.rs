@@ -259,7 +259,7 @@ impl Api {
             && answer.has_result
         {
             let remedy = if answer.status() == OrchestrationStatus::Failed {
-                "; unlike this, `durahub instance repair` lets the parent take the failure back"
+                "; `durahub instance repair` of the parent can take a failure back"
             } else {
                 ""
             };

@@ -57,9 +57,9 @@ pub(crate) struct RepairGroup {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Treatment {
+    HandlerRunsAgain,
     Continues,
     StartsOver,
-    HandlerRunsAgain,
     StartsOverAfterUndoing,
     Waits,
     ContinuesAfterChildren,
@@ -72,7 +72,7 @@ pub(crate) enum Treatment {
 impl Treatment {
     /// Whether a pass does this, and does not only report it.
     pub(crate) fn is_change(self) -> bool {
-        self <= Treatment::HandlerRunsAgain
+        self <= Treatment::StartsOver
     }
 
     fn of(verdict: &Verdict, is_preview: bool) -> (Treatment, Option<Problem>) {
@@ -82,6 +82,9 @@ impl Treatment {
                 Treatment::StartsOverAfterUndoing
             }
             Chosen::FollowsChildren if verdict.goes_on_later => Treatment::ContinuesAfterChildren,
+            Chosen::Continues | Chosen::StartsOver if !is_preview && verdict.goes_on_later => {
+                Treatment::Waits
+            }
             Chosen::Continues => Treatment::Continues,
             Chosen::StartsOver => Treatment::StartsOver,
             Chosen::HandlerRunsAgain => Treatment::HandlerRunsAgain,
@@ -104,20 +107,18 @@ impl Treatment {
                 ["starts over after its undoing", "start over after their undoing"]
             }
             Treatment::Waits => {
-                ["waits for a handler or its parent", "wait for a handler or their parent"]
+                ["waits for a handler or a parent", "wait for a handler or a parent"]
             }
             Treatment::ContinuesAfterChildren => {
                 ["continues after its children", "continue after their children"]
             }
             Treatment::IsUndone => {
-                ["was undone, and can only start over", "were undone, and can only start over"]
+                ["was undone and can only start over", "were undone and can only start over"]
             }
             Treatment::StaysWithChildren => {
-                ["stays failed, because a child does", "stay failed, because a child does"]
+                ["stays failed because a child does", "stay failed because a child does"]
             }
-            Treatment::Stays => {
-                ["was cancelled or terminated, and stays", "were cancelled or terminated, and stay"]
-            }
+            Treatment::Stays => ["stays cancelled or terminated", "stay cancelled or terminated"],
             Treatment::NeedsPerson => ["needs a person", "need a person"],
         };
         if count == 1 { one } else { many }
@@ -173,9 +174,10 @@ fn describe(problem: Problem) -> (&'static str, &'static str) {
         ),
         Problem::Missing => ("missing", "purged or replaced, so nobody knows what it has done"),
         Problem::IdInUse => ("idInUse", "never started, because another instance had the id"),
-        Problem::ParentWentOn => {
-            ("parentWentOn", "the parent has begun a new step since the failure, or the timer of a retry")
-        }
+        Problem::ParentWentOn => (
+            "parentWentOn",
+            "since the failure, the parent has begun a step or a timer, or has got an event; if it fails, try again",
+        ),
         Problem::ParentIsBusy => (
             "parentIsBusy",
             "the parent has an open activity, entity call or lock; try again when that has ended",

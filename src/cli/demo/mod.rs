@@ -162,7 +162,7 @@ Four things to try:
      {orders}/order-1
   2. Cancel a paid order. Choose "Cancel", and open its handler to see the refund.
      {orders}/order-2
-  3. Repair an order. Its address was wrong, and the customer has corrected it. Choose "Rewind".
+  3. Repair an order. Its address was wrong, and the customer has corrected it. Choose "Repair".
      {orders}/{BAD_ORDER}
   4. Watch an outage heal itself. The carrier goes down in ten seconds, and the server retries.
      {orders}?q=retrying:yes

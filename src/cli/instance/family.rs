@@ -55,9 +55,14 @@ pub(super) async fn run(
     };
     let preview: RepairReport = parse(client.plan_repair(request(&options)).await)?;
     let is_idle = preview.changes == 0 && !preview.is_waiting;
-    if dry_run || is_idle {
-        print(&preview, server.output)?;
-        return if dry_run { Ok(()) } else { Ok(explain_idle(&preview, server.idempotent)?) };
+    if dry_run {
+        return print(&preview, server.output);
+    }
+    if is_idle {
+        if !preview.groups.is_empty() || server.output == Output::Json {
+            print(&preview, server.output)?;
+        }
+        return Ok(explain_idle(&preview, server.idempotent)?);
     }
     logs::print_error(&format!("The plan:\n{}", report_text(&preview)));
     if !yes && !preview.repeats.is_empty() && confirm::has_terminal() {
@@ -65,29 +70,35 @@ pub(super) async fn run(
     }
     options.attempt = Some(preview.attempt);
     let time_limit = if no_wait { Some(Duration::ZERO) } else { wait.timeout };
-    let result = make_passes(client, request(&options), time_limit).await?;
+    let (result, is_complete) = make_passes(client, request(&options), time_limit).await?;
+    output::progress("The result:");
     print(&result, server.output)?;
     if result.is_waiting && !no_wait {
         let text = "the handlers have not finished within --timeout; the same command continues";
         return Err(Failure::new(Reason::TimedOut, text).into());
     }
+    if is_complete && result.changes == 0 && !result.is_waiting && !result.groups.is_empty() {
+        return Ok(explain_idle(&result, server.idempotent)?);
+    }
     Ok(())
 }
 
-/// Returns what all passes have done, and what the last one has left.
+/// Returns what all passes have done and what the last one has left, and whether the answers of all passes have arrived.
 async fn make_passes(
     mut client: RepairServiceClient<Connection>,
     request: own::RepairInstanceRequest,
     time_limit: Option<Duration>,
-) -> anyhow::Result<RepairReport> {
+) -> anyhow::Result<(RepairReport, bool)> {
     let (began, mut pause, mut reconnect) = (Instant::now(), FIRST_PAUSE, Reconnect::default());
     let (mut done, mut shown) = (Vec::<RepairGroup>::new(), String::new());
+    let mut is_complete = true;
     loop {
         let time_left =
             || time_limit.map_or(Duration::MAX, |it| it.saturating_sub(began.elapsed()));
         let mut pass: RepairReport = match client.repair_instance(request.clone()).await {
             Err(status) if !time_left().is_zero() => {
                 reconnect.wait_after(as_interruption(status)).await?;
+                is_complete = false;
                 continue;
             }
             answer => parse(answer)?,
@@ -100,7 +111,10 @@ async fn make_passes(
             done.sort_by_key(|it| it.treatment);
             let changes = done.iter().map(|it| it.count).sum();
             let groups = [done, pass.groups].concat();
-            return Ok(RepairReport { groups, changes, repeats: Vec::new(), ..pass });
+            return Ok((
+                RepairReport { groups, changes, repeats: Vec::new(), ..pass },
+                is_complete,
+            ));
         }
         if summary != shown {
             output::progress(&summary);
@@ -132,7 +146,8 @@ fn add(done: &mut Vec<RepairGroup>, mut group: RepairGroup) {
 
 fn explain_idle(preview: &RepairReport, is_idempotent: bool) -> Result<(), Failure> {
     if preview.groups.is_empty() {
-        let text = "nothing has changed: neither the instance nor a descendant needs a repair";
+        let text =
+            "nothing has changed: neither the instance nor a child that it awaits needs a repair";
         return Failure::new(Reason::Unchanged, text).unless(is_idempotent);
     }
     let advice = if preview.has(Treatment::IsUndone) { "; add --start-over" } else { "" };

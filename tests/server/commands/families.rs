@@ -99,12 +99,13 @@ async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_
     let (server, bank, _worker) = after_an_outage(true).await;
     let preview = line(&server, "instance repair run --start-over --dry-run").await;
     assert!(preview.out.starts_with("REPEATS: all steps of 3 undone instances"), "{}", preview.out);
-    let table = "3 start over after their undoing (s1, s2, s3)\n1 continues after its children (run)\n";
+    let table =
+        "3 start over after their undoing (s1, s2, s3)\n1 continues after its children (run)\n";
     assert!(preview.code(0).out.ends_with(table));
 
     bank.lock().unwrap().broken.insert("s3".to_owned());
     let done = line(&server, "instance repair run --start-over --output json").await.json();
-    let changes = ["1 continues", "3 startsOver", "3 handlerRunsAgain"].map(str::to_owned);
+    let changes = ["3 handlerRunsAgain", "1 continues", "3 startsOver"].map(str::to_owned);
     assert!(groups(&done).starts_with(&changes), "{done}");
     server.client().wait("run").await;
     bank.lock().unwrap().broken.clear();

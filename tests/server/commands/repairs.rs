@@ -56,7 +56,10 @@ async fn refused_rewind_names_its_steps_and_the_old_execution_stays_readable() {
         assert!(refusal.contains(part), "{refusal}");
     }
     let preview = line(&server, "instance reset saga --to pay").await.code(2).out;
-    assert!(preview.starts_with("REPEATS: refund (step 1) has completed, and runs again"), "{preview}");
+    assert!(
+        preview.starts_with("REPEATS: refund (step 1) has completed, and runs again"),
+        "{preview}"
+    );
     assert!(
         line(&server, "instance reset saga --to 7 --yes").await.code(4).err.contains("no step 7")
     );

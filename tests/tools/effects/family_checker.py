@@ -133,7 +133,9 @@ class FamilyChecker:
                 return has_stopped and self.status(parent) == "completed"
             case "parentStays":
                 is_left = self.verdicts.get(self.id_of(parent)) not in (None, "staysWithChildren")
-                return has_stopped and self.status(parent) in STOPPED and is_left
+                # Its next failure would cancel this child.
+                would_cancel = parent["kind"] == "insured" and any(self.id_of(it) in self.verdicts for it in children_of(parent) if it is not part)
+                return has_stopped and self.status(parent) in STOPPED and (is_left or would_cancel)
         # The programs have no cause for any other reason.
         return False
 

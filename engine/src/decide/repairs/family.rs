@@ -28,16 +28,28 @@ pub(crate) fn repair_family(plan: &mut Plan<'_>, command: RepairFamily) -> Comma
 
 /// Handles the message of a parent that has followed its plan.
 pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
-    let RewindMessage { start, previous_link, reason, options, plan: own, .. } = message;
+    let RewindMessage {
+        start,
+        previous_link,
+        earlier_link,
+        reason,
+        options,
+        plan: own,
+        failure: known,
+        ..
+    } = message;
     let (Some(parent), Some(own)) = (start.parent, own) else { return };
-    let old = read::head(plan.view, at).filter(|it| it.is_child(parent.instance(), previous_link));
+    let mut links = earlier_link.into_iter().chain([previous_link]);
+    let old = read::head(plan.view, at)
+        .filter(|it| links.any(|link| it.is_child(parent.instance(), link)));
     let Some(old) = old else {
         // Unlike a rewind, this repair starts no child of which it knows nothing.
         let text = format!(
             "sub-orchestration {} was purged or replaced, so a repair cannot tell what it has done",
             at.instance
         );
-        return plan.answer(at.hub, &parent, None, Some(failure("SubOrchestrationLost", text)));
+        let details = known.map_or_else(|| failure("SubOrchestrationLost", text), |it| *it);
+        return plan.answer(at.hub, &parent, None, Some(details));
     };
     // The ancestors continue, so they were not undone.
     let record = InstanceRecord {
@@ -64,7 +76,7 @@ fn follow(
     if record.generation != own.generation || is_settled {
         return false;
     }
-    record.last_repair = own.attempt;
+    record.last_repair = own.time;
     if own.job > 0 {
         record.last_job = own.job;
     }

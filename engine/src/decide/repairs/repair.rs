@@ -307,7 +307,6 @@ fn continue_steps(
                 let item = ActionKey { generation: record.generation, ..old.clone() };
                 let task_id = past.events[step.first].event_id;
                 let planned = request.planned.as_ref().map(|all| all.get(&item.number));
-                let link = planned.flatten().map_or_else(|| child.link(old), |it| it.link);
                 let message = needs.get(&number).map(|need| RewindMessage {
                     start: start_child(
                         plan,
@@ -317,10 +316,17 @@ fn continue_steps(
                         ChildRef::of(&item),
                         created.clone(),
                     ),
-                    previous_link: link,
+                    previous_link: child.link(old),
                     reason: request.reason.clone(),
                     need: Some(child.need(*need).into()),
                     options: options.clone(),
+                    failure: planned
+                        .and_then(|_| past.failure(step).flatten())
+                        .cloned()
+                        .map(Box::new),
+                    earlier_link: planned
+                        .and_then(|_| past.earlier_attempt(step))
+                        .map(|(_, link)| link),
                     plan: planned
                         .map(|it| Box::new(it.map(|it| it.plan.clone()).unwrap_or_default())),
                 });
@@ -329,7 +335,7 @@ fn continue_steps(
                     task_id,
                     has_result: message.is_none(),
                     report: if message.is_none() { child.report.clone() } else { None },
-                    previous_link: Some(link),
+                    previous_link: Some(child.link(old)),
                     deferred: message.map(Box::new),
                     ..child.clone()
                 };

@@ -147,6 +147,9 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
             schedule.extend_gap(plan, Omission { skipped, missed, since, due });
         }
     }
+    if schedule.record.next.is_none() {
+        schedule.close_gap();
+    }
     schedule.write(plan);
     Ok(Reply::Done)
 }

@@ -7,16 +7,13 @@ use durahub_proto::wire::history_event::EventType;
 use crate::command::RepairOptions;
 use crate::read::{self, ListFilter};
 use crate::repair::preview::{group, merge, receivers_of_messages};
-use crate::repair::take_back::last_request;
+use crate::repair::take_back::last_reaction;
 use crate::repair::{
     GetRepair, History, Rewrite, Step, StepEffect, StepGroup, StepKind, is_nondeterminism,
 };
 use crate::state::message::{ChildRef, ParentRef};
 use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
 use crate::view::View;
-
-/// The error types with which the engine refuses the start of a child, because its id is in use.
-const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce"];
 
 /// Asks how one orchestration could go on.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -36,6 +33,9 @@ pub struct GetDiagnosis {
     /// The filter of a job.
     #[prost(message, optional, tag = "5")]
     pub filter: Option<ListFilter>,
+    /// See [`DiagnosedChild::earlier_link`].
+    #[prost(message, optional, tag = "6")]
+    pub earlier_link: Option<ChildRef>,
 }
 
 /// Response to [`GetDiagnosis`].
@@ -91,6 +91,9 @@ pub struct DiagnosedChild {
     /// Whether a message to it may be on its way. Until it arrives, the child does not exist, or has another reference.
     #[prost(bool, tag = "5")]
     pub has_message: bool,
+    /// The reference that it holds instead, if its start for this attempt was refused.
+    #[prost(message, optional, tag = "6")]
+    pub earlier_link: Option<ChildRef>,
 }
 
 /// The state of the step that has started a child.
@@ -107,14 +110,15 @@ pub enum ChildState {
     Retried = 3,
     /// The child has not started, because another orchestration had its id.
     Refused = 4,
-    /// A repair has planned a message to the child, which waits for the parent's next turn.
-    Deferred = 5,
 }
 
 impl GetDiagnosis {
     pub(crate) fn answer(&self, view: &dyn View) -> Diagnosis {
         let is_meant = |record: &InstanceRecord| {
-            self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
+            self.parent.as_ref().is_none_or(|parent| {
+                let mut links = self.earlier_link.into_iter().chain([parent.link]);
+                links.any(|link| record.is_child(&parent.instance, link))
+            })
         };
         let Some(mut record) = read::head(view, &self.at).filter(is_meant) else {
             return Diagnosis::default();
@@ -128,7 +132,7 @@ impl GetDiagnosis {
         };
         // Whether an ancestor was undone is a question for that ancestor.
         record.undone_with.clear();
-        let has_stopped = record.phase() > Phase::Completed;
+        let has_stopped = has_had_last_turn(&record);
         if has_stopped || !read::children(view, &self.at, record.generation).is_empty() {
             let history = History::read(view, &self.at, &record);
             self.examine(&history, &record, &mut found);
@@ -166,11 +170,11 @@ impl GetDiagnosis {
         {
             found.refusal = Some(SkipReason::NewSteps.into());
         }
-        found.children = children(history, record, &unhandled);
+        found.children = children(history, &unhandled);
         found.has_completed_child = history.steps.iter().any(|step| {
             step.kind == StepKind::Child && step.last.is_some() && history.failure(step).is_none()
         });
-        if record.phase() <= Phase::Completed {
+        if !has_had_last_turn(record) {
             return;
         }
         let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
@@ -178,9 +182,21 @@ impl GetDiagnosis {
         let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
         let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
         found.steps = merge(own.copied().chain(overdue).map(|it| group(history, it)));
-        let earlier = Rewrite::of_forgotten(history).effects.into_iter();
-        found.earlier_steps = merge(earlier.map(|it| group(history, it)));
+        // The failed step of a handler should run again. That of an order may have paid.
+        let counts = |step: &Step| match found.is_undoing_handler {
+            true => history.failure(step).is_none(),
+            false => !step.is_retried,
+        };
+        let steps = history.steps.iter().enumerate();
+        let earlier = steps.filter(|(_, step)| step.kind.has_side_effects() && counts(step));
+        found.earlier_steps =
+            merge(earlier.map(|(it, _)| group(history, (it, StepEffect::RunsAgain))));
     }
+}
+
+/// Whether an orchestration has stopped without completing, or is being undone.
+fn has_had_last_turn(record: &InstanceRecord) -> bool {
+    record.phase() > Phase::Completed || record.phase().is_being_undone()
 }
 
 fn is_final_failure(history: &History, step: &Step) -> bool {
@@ -198,8 +214,8 @@ fn unhandled_failures(
         return &rewrite.steps_with(StepEffect::Repeats)
             | &rewrite.steps_with(StepEffect::StaysFailed);
     }
-    let last_request = Some(last_request(history));
-    failed.iter().copied().filter(|it| history.steps[*it].last > last_request).collect()
+    let last_reaction = Some(last_reaction(history));
+    failed.iter().copied().filter(|it| history.steps[*it].last > last_reaction).collect()
 }
 
 /// Whether the orchestration has failed because the worker's code did not fit its history.
@@ -212,39 +228,28 @@ fn has_misfit_code(history: &History) -> bool {
     }
 }
 
-/// While the undoing of a child is due, the retries of its parent are refused. The last attempt then stands for that child.
-fn children(
-    history: &History,
-    record: &InstanceRecord,
-    unhandled: &BTreeSet<usize>,
-) -> Vec<DiagnosedChild> {
-    let is_refused = |step: &Step| {
-        history.failure(step).flatten().is_some_and(|it| REFUSED_STARTS.contains(&&*it.error_type))
-    };
+/// The last attempt for a child stands for the earlier ones whose place it would take.
+fn children(history: &History, unhandled: &BTreeSet<usize>) -> Vec<DiagnosedChild> {
     let (mut children, mut represented) = (Vec::new(), BTreeSet::new());
     for (number, step) in history.steps.iter().enumerate().rev() {
         let Some((item, child)) = &step.child else { continue };
-        let mut attempts = std::iter::successors(Some(number), |it| history.steps[*it].retries);
-        let started = attempts.find(|it| !is_refused(&history.steps[*it])).and_then(|attempt| {
-            let (item, earlier) = history.steps[attempt].child.as_ref()?;
-            (earlier.instance == child.instance).then(|| (attempt, earlier.link(item)))
-        });
-        if started.is_some_and(|(attempt, _)| !represented.insert(attempt)) {
+        let earlier = history.earlier_attempt(step);
+        if !represented.insert(earlier.map_or(number, |(attempt, _)| attempt)) {
             continue;
         }
         let state = match step.last {
-            None if child.deferred.is_some() && !record.is_terminal() => ChildState::Deferred,
             None => ChildState::Open,
             Some(_) if history.failure(step).is_none() => continue,
             Some(_) if step.is_retried => ChildState::Retried,
-            Some(_) if started.is_none() => ChildState::Refused,
+            Some(_) if history.is_refused_start(step) && earlier.is_none() => ChildState::Refused,
             Some(_) if unhandled.contains(&number) => ChildState::Failed,
             Some(_) => ChildState::Handled,
         };
         children.push(DiagnosedChild {
             instance: child.instance.clone(),
             number: item.number,
-            link: started.map_or_else(|| child.link(item), |(_, link)| link),
+            link: child.link(item),
+            earlier_link: earlier.map(|(_, link)| link),
             state: state.into(),
             has_message: false,
         });

@@ -18,7 +18,7 @@ pub use self::outcome::{FamilyPlan, Problem, Treatment, Verdict};
 
 use crate::command::RepairOptions;
 use crate::read::ListFilter;
-use crate::state::message::ParentRef;
+use crate::state::message::{ChildRef, ParentRef};
 use crate::state::{InstanceKey, InstanceRecord, Phase};
 
 /// A plan nests one message for each level, and a decoder refuses more than 100.
@@ -42,8 +42,8 @@ pub struct FamilyRequest {
     pub options: RepairOptions,
     /// Whether an orchestration that was undone gets a new first turn.
     pub starts_over: bool,
-    /// The same for all passes of one repair, and never 0.
-    pub attempt: u64,
+    /// Time at which the repair has begun. It is the same for all its passes, and above 0.
+    pub attempt: i64,
     /// The current time, in nanoseconds since the Unix epoch.
     pub now: i64,
     /// Whether the line begins with a handler whose instance may have run again.
@@ -65,6 +65,7 @@ pub struct Family {
 struct Member {
     id: String,
     parent: Option<ParentRef>,
+    earlier_link: Option<ChildRef>,
     level: usize,
     /// Whether the operator has chosen it, or one of its ancestors.
     is_chosen: bool,
@@ -97,6 +98,7 @@ impl Family {
             options: options.clone(),
             now,
             filter: filter.clone(),
+            earlier_link: member.earlier_link,
         };
         self.members[self.answered..].iter().map(query).collect()
     }
@@ -125,8 +127,15 @@ impl Family {
             self.is_truncated |= is_wanted && !fits;
             children.push((is_wanted && fits).then(|| {
                 let parent = Some(ParentRef { instance: id.clone(), link: child.link });
-                let id = child.instance.clone();
-                self.push(Member { id, parent, level, is_chosen, ..Default::default() })
+                let (id, earlier_link) = (child.instance.clone(), child.earlier_link);
+                self.push(Member {
+                    id,
+                    parent,
+                    earlier_link,
+                    level,
+                    is_chosen,
+                    ..Default::default()
+                })
             }));
         }
         let handler = record.and_then(InstanceRecord::due_handler).cloned();

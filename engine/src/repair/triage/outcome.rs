@@ -46,7 +46,7 @@ impl FamilyPlan {
 
     /// Number of the orchestrations that the commands change. A handler counts for its instance.
     pub fn changes(&self) -> usize {
-        self.verdicts.iter().filter(|it| it.treatment.is_change()).count()
+        self.verdicts.iter().filter(|it| it.is_change()).count()
     }
 }
 
@@ -57,10 +57,23 @@ pub struct Verdict {
     pub instance: String,
     /// What this pass does.
     pub treatment: Treatment,
-    /// Whether a later pass lets it go on, if the handlers complete.
+    /// Whether a later pass lets it go on, if the handlers complete. If the treatment is to continue or to start over, only that
+    /// pass does it.
     pub goes_on_later: bool,
     /// Index of the command that makes the change.
     pub command: Option<usize>,
+}
+
+impl Verdict {
+    /// Whether a command of this pass does something for the orchestration.
+    pub fn is_change(&self) -> bool {
+        self.treatment == Treatment::HandlerRunsAgain || self.goes_on_now()
+    }
+
+    pub(super) fn goes_on_now(&self) -> bool {
+        matches!(self.treatment, Treatment::Continues | Treatment::StartsOver)
+            && !self.goes_on_later
+    }
 }
 
 /// What a pass does with an orchestration.
@@ -82,13 +95,6 @@ pub enum Treatment {
     Stays,
     /// Nothing that the server could do is known to be safe.
     NeedsPerson(Problem),
-}
-
-impl Treatment {
-    /// Whether a command of the pass does this.
-    pub fn is_change(self) -> bool {
-        self <= Treatment::HandlerRunsAgain
-    }
 }
 
 /// Why an orchestration needs a person.
@@ -128,7 +134,7 @@ pub enum Problem {
     Missing,
     /// It has not started, because its id was in use.
     IdInUse,
-    /// Its parent has begun a step since the failure.
+    /// Its parent has begun a step since the failure, or has got a timer or an event.
     ParentWentOn,
     /// Its running parent has an open activity, entity call or lock.
     ParentIsBusy,

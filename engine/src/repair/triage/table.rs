@@ -49,19 +49,19 @@ enum Outcome {
 struct Table<'a> {
     family: &'a Family,
     result: FamilyPlan,
-    /// Whether a parent that goes on keeps a failure in this pass.
-    keeps_failure: bool,
+    /// Whether a parent repeats a step of its own, and gets the failure of a child again.
+    must_defer: bool,
 }
 
 pub(super) fn decide(family: &Family) -> FamilyPlan {
-    let mut table = Table { family, result: FamilyPlan::default(), keeps_failure: false };
+    let mut table = Table { family, result: FamilyPlan::default(), must_defer: false };
     if let Some(top) = family.members.first() {
         let has_parent = top.record().is_some_and(|it| it.parent.is_some());
         let gate = if has_parent { Gate::Closed(Problem::ParentGone) } else { Gate::Open };
         if let Outcome::Plan(plan) = table.visit(top, gate) {
-            // A parent that fails in its first turn would never send the messages that it has deferred.
+            // Such a parent must begin its step first. Otherwise a later repair would take that step for a compensation.
             let options = &family.request.options;
-            let defers_children = options.defers_children && !table.keeps_failure;
+            let defers_children = options.defers_children || table.must_defer;
             table.command(top, plan, RepairOptions { defers_children, ..options.clone() });
             table.assign_last_command(0);
         }
@@ -90,9 +90,9 @@ impl<'a> Table<'a> {
             }
             Phase::Terminating | Phase::Cancelling => Outcome::Unchanged,
             _ if member.found.is_undoing_handler => self.visit_handler(member, record),
-            Phase::Stopping | Phase::Undoing => self.wait(member, record),
+            Phase::Stopping | Phase::Undoing => self.wait(member, record, gate),
             // Its end, or the repair of an earlier pass, is on its way.
-            _ if gate == Gate::Soon => self.wait(member, record),
+            _ if gate == Gate::Soon => self.wait(member, record, gate),
             Phase::Failed | Phase::Terminated | Phase::Cancelled => {
                 self.visit_stopped(member, record, gate)
             }
@@ -131,7 +131,7 @@ impl<'a> Table<'a> {
     /// An operator has chosen the handler itself. Its instance stays as it is.
     fn visit_handler(&mut self, handler: &'a Member, record: &InstanceRecord) -> Outcome {
         let result = match self.family.state_of_handler(handler) {
-            _ if record.is_waived => Err(Problem::Waived),
+            _ if record.is_waived => return Outcome::Unchanged,
             _ if self.family.request.is_outdated => Err(Problem::OutdatedHandler),
             Undoing::Unclear(problem) => Err(problem),
             _ => self.rerun_handler(handler),
@@ -141,12 +141,22 @@ impl<'a> Table<'a> {
         self.note(handler, treatment, false)
     }
 
-    fn wait(&mut self, member: &'a Member, record: &InstanceRecord) -> Outcome {
+    fn wait(&mut self, member: &'a Member, record: &InstanceRecord, gate: Gate) -> Outcome {
         if self.family.is_repaired(record) && member.children.is_empty() {
             return self.note(member, Treatment::NeedsPerson(Problem::FailedAgain), false);
         }
-        self.note(member, Treatment::Waits, false);
-        if is_stopped_on_purpose(record) { Outcome::Unchanged } else { Outcome::Later }
+        let may_go_on = member.is_chosen && !is_stopped_on_purpose(record);
+        let is_undone =
+            record.phase().is_being_undone() || record.handler.as_ref().is_some_and(|it| it.undoes);
+        let may_start_over = may_go_on
+            && is_undone
+            && self.family.request.starts_over
+            && matches!(gate, Gate::Open | Gate::Soon);
+        if may_start_over {
+            self.result.undone_steps.extend(member.found.earlier_steps.iter().cloned());
+        }
+        self.note(member, Treatment::Waits, may_start_over);
+        if may_go_on { Outcome::Later } else { Outcome::Unchanged }
     }
 
     fn visit_stopped(
@@ -181,7 +191,7 @@ impl<'a> Table<'a> {
         let start_over = self.check_start_over(member, record, gate);
         let is_wanted = self.family.request.starts_over && may_start_over && start_over.is_ok();
         let treatment = match undoing {
-            Undoing::Running if !is_wanted => return self.wait(member, record),
+            Undoing::Running if !is_wanted => return self.wait(member, record, Gate::Unneeded),
             Undoing::Running => Treatment::Waits,
             Undoing::Due(_) if self.family.is_repaired(record) => {
                 Treatment::NeedsPerson(Problem::FailedAgain)
@@ -229,13 +239,26 @@ impl<'a> Table<'a> {
             self.visit_children(member, Gate::Closed(Problem::ParentStays));
             return self.note(member, Treatment::NeedsPerson(problem), false);
         }
+        let first = self.result.verdicts.len();
         let children = self.visit_children(member, Gate::Open);
+        // A parent that continued now could end again, or complete, before its other children are ready.
+        if children.have_later_repair {
+            self.planned_since(first).for_each(|it| it.goes_on_later = true);
+            self.note(member, Treatment::FollowsChildren, true);
+            return Outcome::Later;
+        }
+        // Its next failure would cancel the children that have just gone on.
+        if children.have_lasting_failure
+            && !children.planned.is_empty()
+            && record.handler.as_ref().is_some_and(|it| it.undoes)
+        {
+            let treatment = Treatment::NeedsPerson(Problem::ParentStays);
+            self.planned_since(first).for_each(|it| it.treatment = treatment);
+            return self.note(member, Treatment::FollowsChildren, false);
+        }
         if children.planned.is_empty() {
             let repeats_step =
                 member.found.steps.iter().any(|it| it.effect() == StepEffect::Repeats);
-            if children.have_later_repair {
-                return self.note(member, Treatment::FollowsChildren, true);
-            }
             if children.have_lasting_failure && (!repeats_step || self.family.is_repaired(record)) {
                 return self.note(member, Treatment::FollowsChildren, false);
             }
@@ -243,6 +266,7 @@ impl<'a> Table<'a> {
                 return self.note(member, Treatment::NeedsPerson(Problem::FailedAgain), false);
             }
         }
+        self.must_defer |= children.have_lasting_failure && !member.found.steps.is_empty();
         self.result.steps.extend(member.found.steps.iter().cloned());
         Outcome::Plan(self.continue_with(member, RepairWay::Continue, children))
     }
@@ -262,12 +286,11 @@ impl<'a> Table<'a> {
                 continue;
             };
             if child.has_message && member.record().is_none() {
-                self.note(member, Treatment::Waits, false);
+                self.push(&member.id, Treatment::Waits, false);
                 result.have_later_repair = true;
                 continue;
             }
             let own_gate = match (state, gate) {
-                (ChildState::Deferred, _) => continue,
                 (ChildState::Retried, _) | (_, Gate::Unneeded) => Gate::Unneeded,
                 (ChildState::Open, _) if is_running => Gate::Soon,
                 (ChildState::Handled, _) if is_running || gate == Gate::Open => {
@@ -293,7 +316,7 @@ impl<'a> Table<'a> {
                     continue;
                 }
             };
-            result.planned.push(PlannedChild { number: child.number, link: child.link, plan });
+            result.planned.push(PlannedChild { number: child.number, plan });
         }
         result
     }
@@ -337,13 +360,12 @@ impl<'a> Table<'a> {
             way: way.into(),
             generation: member.record().map_or(0, |it| it.generation),
             children: Vec::new(),
-            attempt: self.family.request.attempt,
+            time: self.family.request.now.max(self.family.request.attempt),
             job: self.family.request.job,
         }
     }
 
     fn continue_with(&mut self, member: &Member, way: RepairWay, children: Children) -> RepairPlan {
-        self.keeps_failure |= children.have_later_repair || children.have_lasting_failure;
         self.result.parents_with_failure += u32::from(children.have_lasting_failure);
         self.push(&member.id, Treatment::Continues, false);
         RepairPlan { children: children.planned, ..self.plan(member, way) }
@@ -354,12 +376,17 @@ impl<'a> Table<'a> {
         self.result.commands.push(RepairFamily { at, plan, options, reason: None });
     }
 
+    /// The verdicts from `first` on whose orchestrations go on only if an ancestor does.
+    fn planned_since(&mut self, first: usize) -> impl Iterator<Item = &mut Verdict> {
+        self.result.verdicts[first..]
+            .iter_mut()
+            .filter(|it| it.goes_on_now() && it.command.is_none())
+    }
+
     /// The last command makes those changes from the verdict `first` on that have no command yet.
     fn assign_last_command(&mut self, first: usize) {
         let command = self.result.commands.len().checked_sub(1);
-        for verdict in
-            self.result.verdicts[first..].iter_mut().filter(|it| it.treatment.is_change())
-        {
+        for verdict in self.result.verdicts[first..].iter_mut().filter(|it| it.is_change()) {
             verdict.command = verdict.command.or(command);
         }
     }

@@ -1,7 +1,10 @@
 //! Says how far the members of a family are undone, and whether one of them could start over.
 
-use super::{ChildState, Family, Member, Problem};
+use super::{ChildState, Family, FamilyRequest, Member, Problem};
 use crate::state::{InstanceRecord, Phase};
+
+/// The clocks of two nodes may differ by this time, in nanoseconds.
+const CLOCK_DIFFERENCE: i64 = 60_000_000_000;
 
 /// How far the handler of a member has come.
 #[derive(Clone, Copy)]
@@ -105,8 +108,11 @@ impl Family {
         Ok(readiness)
     }
 
-    /// Whether an earlier pass of this repair has let an orchestration go on.
+    /// Whether an earlier pass of this attempt has let an orchestration go on, or another operator has done so meanwhile.
     pub(super) fn is_repaired(&self, record: &InstanceRecord) -> bool {
-        record.last_repair == self.request.attempt
+        let FamilyRequest { attempt, now, .. } = self.request;
+        // A clock that was far ahead must not block all later repairs.
+        let latest = attempt.max(now.saturating_add(CLOCK_DIFFERENCE));
+        (attempt..=latest).contains(&record.last_repair)
     }
 }

@@ -1,10 +1,11 @@
 //! Tests of the repair of families (S26). The parent `a` has children with the name `C`.
 
 use super::*;
+use crate::command::FireTimers;
 use crate::read::Query as _;
 use crate::repair::Problem::*;
 use crate::repair::Treatment::{self, *};
-use crate::repair::{Family, FamilyPlan, FamilyRequest};
+use crate::repair::{Family, FamilyPlan, FamilyRequest, History};
 use crate::tests::repairs::partition::{child, fail, lock};
 use crate::view::View;
 
@@ -22,7 +23,7 @@ pub(crate) fn plan_family<'a>(
     family.plan()
 }
 
-fn request(line: &[&str], starts_over: bool, attempt: u64) -> FamilyRequest {
+fn request(line: &[&str], starts_over: bool, attempt: i64) -> FamilyRequest {
     let line = line.iter().map(|it| (*it).to_owned()).collect();
     FamilyRequest { hub: HUB, line, starts_over, attempt, ..Default::default() }
 }
@@ -68,16 +69,13 @@ impl TestPartition {
         self.leave_due(instance, true, Completed);
     }
 
-    /// The numbers of the failures and results of children that the next turn of `a` would see.
-    fn child_ends(&mut self) -> (usize, usize) {
-        use wire::history_event::EventType::{
-            SubOrchestrationInstanceCompleted as Result, SubOrchestrationInstanceFailed as Failure,
-        };
-        self.raise_event("a", "look");
-        let turn = self.next_turn("a").unwrap();
-        let events: Vec<_> = turn.history.iter().chain(&turn.new_events).map(event_type).collect();
-        let failures = events.iter().filter(|it| matches!(it, Failure(_))).count();
-        (failures, events.iter().filter(|it| matches!(it, Result(_))).count())
+    /// The numbers of the failures and results of children in the history and the inbox of `a`.
+    fn child_ends(&self) -> (usize, usize) {
+        let history = History::read(&self.rows, &key("a"), &self.record("a"));
+        let ended = history.steps.iter().filter(|it| it.child.is_some() && it.last.is_some());
+        let (failed, completed): (Vec<_>, Vec<_>) =
+            ended.partition(|it| history.failure(it).is_some());
+        (failed.len(), completed.len())
     }
 }
 
@@ -105,7 +103,6 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
         partition.pass(request(&["a"], false, 1), &first);
         assert_eq!(partition.child_ends(), (2, 1), "{parent}");
         let second = [("due", Waits), ("undone", StartsOver), ("a", Continues)];
-        partition.answer("a", Vec::new());
         partition.pass(request(&["a"], true, 2), &second);
         partition.answer(&handler, end(Completed));
         partition.pass(request(&["a"], true, 2), &[("due", StartsOver), ("a", Continues)]);
@@ -123,6 +120,66 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
 }
 
 #[test]
+fn a_failed_parent_goes_on_once_when_all_its_children_are_ready() {
+    let mut partition = TestPartition::with_children(&["early", "due"]);
+    partition.fail_early("early");
+    let handler = partition.leave_due("due", true, Failed);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    let first = [("early", Continues), ("due", HandlerRunsAgain), ("a", FollowsChildren)];
+    assert_eq!(partition.plan_pass(request(&["a"], true, 1)).changes(), 1);
+    partition.pass(request(&["a"], true, 1), &first);
+    assert_eq!(["a", "early"].map(|it| partition.record(it).status()), [Failed; 2]);
+    partition.answer(&handler, end(Completed));
+    let second = [("early", Continues), ("due", StartsOver), ("a", Continues)];
+    partition.pass(request(&["a"], true, 1), &second);
+}
+
+#[test]
+fn a_repeated_step_of_the_parent_is_no_compensation_for_the_failure_that_it_keeps() {
+    let mut partition = TestPartition::with_children(&["one", "two"]);
+    let own = partition.begin_activity("a", 3);
+    partition.fail_activity(&own);
+    partition.fail_early("one");
+    partition.fail_early("two");
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.pass(request(&["a", "one"], false, 1), &[("one", Continues), ("a", Continues)]);
+    partition.begin_activity("a", 3);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.pass(request(&["a", "two"], false, 2), &[("two", Continues), ("a", Continues)]);
+}
+
+#[test]
+fn no_parent_goes_on_whose_next_failure_would_cancel_the_repaired_child() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", vec![child(1, "one"), child(2, "two")]);
+    partition.answer("one", end(Failed));
+    partition.answer("two", end(Failed));
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    let handler = partition.handler_of("a");
+    partition.answer(&handler, end(Completed));
+    partition.pass(request(&["a", "one"], false, 1), &[("one", NeedsPerson(ParentStays))]);
+    let all = [("one", Continues), ("two", Continues), ("a", Continues)];
+    partition.pass(request(&["a"], false, 1), &all);
+}
+
+#[test]
+fn a_timer_or_an_event_that_has_lost_against_the_failure_does_not_win_afterwards() {
+    for is_timer in [true, false] {
+        let mut partition = TestPartition::upgraded();
+        let due = partition.now + 9 * SECOND;
+        partition.answer("a", vec![child(1, "c"), timer(2, due)]);
+        partition.answer("c", end(Failed));
+        partition.answer("a", Vec::new());
+        if is_timer {
+            partition.now = due;
+            partition.propose(Command::FireTimers(FireTimers { up_to: due }));
+        }
+        partition.answer("a", Vec::new());
+        partition.pass(request(&["a"], false, 1), &[("c", NeedsPerson(ParentWentOn))]);
+    }
+}
+
+#[test]
 fn an_attempt_tries_each_instance_and_each_handler_once() {
     let mut partition = TestPartition::with_children(&["undone", "due"]);
     partition.fail_and_refund("undone");
@@ -136,6 +193,11 @@ fn an_attempt_tries_each_instance_and_each_handler_once() {
     let left = [("undone", NeedsPerson(FailedAgain)), ("due", NeedsPerson(HandlerFailedAgain))];
     partition.pass(request(&["a"], true, 1), &left);
     partition.pass(request(&["a"], true, 2), &first);
+
+    // The first operator does not repeat what the second has tried.
+    partition.fail_and_refund("undone");
+    partition.answer(&handler, end(Failed));
+    partition.pass(request(&["a"], true, 1), &left);
 }
 
 #[test]
@@ -290,15 +352,22 @@ fn a_handler_that_refuses_a_rewound_instance_does_not_block_it() {
 
 #[test]
 fn a_child_gets_the_place_of_the_retries_that_its_due_undoing_has_refused() {
-    let mut partition = TestPartition::with_children(&["c"]);
-    let handler = partition.leave_due("c", true, Failed);
-    partition.answer("a", vec![child(2, "c")]);
-    partition.answer("a", vec![fail("TaskFailedError")]);
-    partition.pass(request(&["a"], true, 1), &[("c", HandlerRunsAgain), ("a", FollowsChildren)]);
-    partition.answer(&handler, end(Completed));
-    partition.pass(request(&["a"], true, 1), &[("c", StartsOver), ("a", Continues)]);
-    partition.answer("c", end(Completed));
-    assert_eq!(partition.child_ends(), (1, 1));
+    for has_seen_refusal in [true, false] {
+        let mut partition = TestPartition::with_children(&["c"]);
+        let handler = partition.leave_due("c", true, Failed);
+        if has_seen_refusal {
+            partition.answer("a", vec![child(2, "c")]);
+            partition.answer("a", vec![fail("TaskFailedError")]);
+        } else {
+            partition.answer("a", vec![child(2, "c"), fail("KeyError")]);
+        }
+        let first = [("c", HandlerRunsAgain), ("a", FollowsChildren)];
+        partition.pass(request(&["a"], true, 1), &first);
+        partition.answer(&handler, end(Completed));
+        partition.pass(request(&["a"], true, 1), &[("c", StartsOver), ("a", Continues)]);
+        partition.answer("c", end(Completed));
+        assert_eq!(partition.child_ends(), (1, 1));
+    }
 }
 
 #[test]

@@ -37,7 +37,7 @@ impl EndingSimulation {
             line: vec![self.random_instance()],
             options: RepairOptions { defers_children: self.random.one_in(2), ..Default::default() },
             starts_over: !self.random.one_in(4),
-            attempt: 1 + self.random.below(20),
+            attempt: self.now + *self.random.pick(&[1, 1, 1, -30 * SECOND]),
             now: self.now,
             ..Default::default()
         };

@@ -33,23 +33,38 @@ pub(super) fn records() -> Vec<Entry> {
         number: 2,
         state: 1,
         has_message: true,
+        earlier_link: set(),
         ..Default::default()
     };
     vec![
         record(
-            RepairPlan { way: 1, generation: 2, children, attempt: 3, job: 4 },
-            &["0801 1002 1a0412001a00 210300000000000000 2804"],
+            RepairPlan { way: 1, generation: 2, children, time: 3, job: 4 },
+            &["0801 1002 1a021200 2003 2804"],
         ),
-        record(PlannedChild { number: 1, ..Default::default() }, &["0801 1200 1a00"]),
-        record(InstanceRecord { last_repair: 1, ..Default::default() }, &["d107 0100000000000000"]),
-        record(RewindMessage { plan: set(), ..Default::default() }, &["0a020a00 1200 3200"]),
+        record(PlannedChild { number: 1, ..Default::default() }, &["0801 1200"]),
+        record(InstanceRecord { last_repair: 1, ..Default::default() }, &["d00701"]),
+        record(
+            RewindMessage {
+                plan: set(),
+                failure: set(),
+                earlier_link: set(),
+                ..Default::default()
+            },
+            &["0a020a00 1200 3200 3a00 4200"],
+        ),
         record(AdvanceJob { repaired: 1, ..Default::default() }, &["12040a021001 5801"]),
         record(JobSpec { starts_over: true, ..Default::default() }, &["0a021001 5001"]),
         record(
-            GetDiagnosis { parent: set(), now: 4, filter: set(), ..Default::default() },
-            &["0a00 12021200 1a00 2004 2a021001"],
+            GetDiagnosis {
+                parent: set(),
+                now: 4,
+                filter: set(),
+                earlier_link: set(),
+                ..Default::default()
+            },
+            &["0a00 12021200 1a00 2004 2a021001 3200"],
         ),
         record(diagnosis, &["0a00 1001 1801 22021a00 2801 3001 3801 4001 4a00 5200"]),
-        record(child, &["0a0161 1002 1a00 2001 2801"]),
+        record(child, &["0a0161 1002 1a00 2001 2801 3200"]),
     ]
 }

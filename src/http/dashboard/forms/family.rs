@@ -38,10 +38,10 @@ pub(super) async fn form(
         input type="hidden" name="attempt" value=(report.attempt);
         @if is_under_way {
             p.lead role="status" data-repeat { "The repair waits for handlers, and then goes on. If you close it, repair once more later." }
-            (table(page, &report))
+            p { (sentence(&report.summary())) }
             input type="hidden" name="payload" value=(values.get("payload"));
         } @else if report.groups.is_empty() {
-            p { "Neither the instance nor a descendant needs a repair." }
+            p { "Neither the instance nor a child that it awaits needs a repair." }
         } @else {
             (repeats(&report))
             p { (Action::Repair.effect("this instance and its descendants")) }
@@ -54,7 +54,7 @@ pub(super) async fn form(
         title: format!("Repair {}", name(id)),
         body,
         submit: submit.map(str::to_owned),
-        is_destructive: !report.repeats.is_empty(),
+        is_destructive: !report.repeats.is_empty() && !is_under_way,
     })
 }
 

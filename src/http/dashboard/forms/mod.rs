@@ -118,8 +118,9 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         Some(_) => html! { div #hints role="status" {} },
         None => hints::show(&page, &Ok(change.clone()), &values).await,
     };
-    // In these forms, a button "Cancel" would seem to cancel the instance.
-    let close = if ["Cancel", "Terminate"].iter().any(|verb| form.title.starts_with(verb)) {
+    // In these forms, a button "Cancel" would seem to cancel the instance, or a repair that is under way.
+    let close = if ["Cancel", "Terminate", "Repair"].iter().any(|verb| form.title.starts_with(verb))
+    {
         "Close"
     } else {
         "Cancel"

@@ -16,7 +16,8 @@ pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {
         return html! {};
     };
     let form = |name: &str, id: &str| page.links.page(name).with("id", id);
-    let repair = |id: &str| form_button(&form("repair", id), "Repair…");
+    let repair =
+        |id: &str| html! { a.button.primary href=(form("repair", id)) data-dialog { "Repair…" } };
     let way_out = match reason {
         SkipReason::DueUndoing => {
             html! { (repair(id)) (form_button(&form("waive", instance), "Waive…")) }

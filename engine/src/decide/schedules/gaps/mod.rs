@@ -54,7 +54,7 @@ impl Schedule {
         }
     }
 
-    /// A run starts. A long gap stays in the record, because it may have passed while everybody was asleep.
+    /// A run starts, or the schedule has no further times. A long gap stays in the record, because it may have passed while everybody was asleep.
     pub(super) fn close_gap(&mut self) {
         self.record.gap = None;
         if let Some(gap) = &mut self.record.long_gap {

@@ -163,6 +163,16 @@ fn a_person_begins_no_gap_and_ends_one_with_a_run_or_a_pause() {
 }
 
 #[test]
+fn a_gap_ends_when_the_schedule_has_no_further_times() {
+    let mut leader = Leader::with(every(DAY, Overlap::Skip));
+    leader.run_until(2 * DAY);
+    assert!(leader.record().long_gap.unwrap().is_open);
+    leader.put(own::ScheduleSpec { last: Some(2 * DAY + HOUR), ..every(DAY, Overlap::Skip) });
+    leader.run_until(3 * DAY);
+    assert!(!leader.record().long_gap.unwrap().is_open);
+}
+
+#[test]
 fn a_command_of_the_last_release_stores_no_gap() {
     let mut leader = Leader::default();
     leader.partition.command_set = BASELINE_COMMAND_SET;

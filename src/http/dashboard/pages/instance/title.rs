@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::children::Children;
 use super::repairs;
 use crate::api::Call;
-use crate::api::model::{Action, HubView, Instance};
+use crate::api::model::{Action, Ending, HubView, Instance, InstanceStatus};
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::pages::list::display_name;
@@ -83,7 +83,7 @@ fn buttons(page: &Page, instance: &Instance, children: &Children) -> Markup {
         div.actions {
             @if let Some(link) = repair { a.button.primary href=(link) data-dialog { "Repair…" } }
             @for action in in_row { (button(action)) }
-            @if instance.ending.as_ref().is_some_and(|it| it.is_due) && page.may(Call::WaiveHandler) {
+            @if instance.ending.as_deref().is_some_and(can_be_waived) && page.may(Call::WaiveHandler) {
                 (form_button(&links.page("waive").with("id", id), "Waive…"))
             }
             @if instance.status.has_ended() && page.may(Call::StartInstance) {
@@ -101,4 +101,9 @@ fn buttons(page: &Page, instance: &Instance, children: &Children) -> Markup {
             }
         }
     }
+}
+
+/// Whether an instance is a handler that needs a person, or has a handler that has failed.
+fn can_be_waived(ending: &Ending) -> bool {
+    ending.is_due || (ending.handler_status == Some(InstanceStatus::Failed) && !ending.is_waived)
 }
