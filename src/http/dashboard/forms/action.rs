@@ -9,8 +9,7 @@ use crate::api::actions::{
     Action, ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ResetOptions, RestartOptions,
     ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
 };
-use crate::api::model::{HubView, RepairOptions};
-use crate::engine::state::SkipReason;
+use crate::api::model::{HubView, RepairOptions, SkipReason};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::dashboard::parts::warnings;

@@ -2,8 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::api::model::{Obstacle, RepairPreview, skip_text};
-use crate::engine::state::SkipReason;
+use crate::api::model::{Obstacle, RepairPreview, SkipReason, skip_text};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::sentence;
 use crate::http::dashboard::parts::{form_button, instance_link};

@@ -37,7 +37,7 @@ async fn server_with_data() -> TestServer {
     }
     let turn = lock_accounts(&client, &mut worker, "transfer").await;
     worker.complete_turn(&turn, Vec::new()).await;
-    for id in ["failed-1", "failed-2"] {
+    for id in ["failed-1", "failed-2", "failed-3"] {
         client.start(id, "Order", "").await;
         answer(&mut worker, id, vec![schedule_task(1, "ship", "")]).await;
         let activity = worker.next_activity().await;
