@@ -159,6 +159,19 @@ test("a failed handler is due until it is waived", async () => {
   assertHas((await hub.instance("undo")).ending, { isWaived: true, isDue: false });
 });
 
+test("a repair does what its preview says, and its attempt tries an instance once", async () => {
+  const hub = await server.hub("repaired");
+  await hub.worker();
+  await hub.start("ship", "ShipFlow", { fail: "BookCarrier" });
+  await hub.untilStatus("ship", "failed");
+  const { attempt, groups } = await hub.api("GET", "/orchestrations/ship/repair?startOver=true");
+  assertHas(groups[0], { treatment: "continues", count: 1, instanceIds: ["ship"] });
+  assertHas(await hub.api("POST", "/orchestrations/ship/repair", { attempt }), { groups, changes: 1, isWaiting: false });
+  await hub.untilStatus("ship", "failed");
+  const second = await hub.api("POST", "/orchestrations/ship/repair", { attempt });
+  assertHas(second.groups[0], { treatment: "needsPerson", reason: "failedAgain" });
+});
+
 test("a count and a download have the instances of the list", async () => {
   const listed = await items(scene, "/orchestrations?q=name:invoice");
   assert.deepEqual(await scene.api("GET", "/count?q=name:invoice"), { count: 3, next: null });
