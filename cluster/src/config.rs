@@ -10,6 +10,8 @@ use crate::error::StartError;
 use crate::peer::{ExpelledHook, NoPeers, Transport};
 use crate::raft::batch::COMMANDS_LIMIT;
 use crate::store::FaultHook;
+use crate::store::cold::{ColdOptions, MOVE_BYTES};
+use crate::store::disk::DatabaseOptions;
 use crate::store::state::progress::CheckProgress;
 
 /// Maximum number of partitions in a cluster.
@@ -65,6 +67,13 @@ impl NodeConfig {
             stamp,
             options: Options::default(),
         }
+    }
+
+    /// `partitions` comes from the data folder or from a backup.
+    pub(crate) fn database_options(&self, partitions: u32) -> DatabaseOptions {
+        let Options { cold_tables: tables, cold_move_bytes: move_bytes, .. } = self.options;
+        let cold = ColdOptions { tables, move_bytes };
+        DatabaseOptions { groups: partitions + 1, cache_bytes: self.cache_bytes, cold }
     }
 }
 
@@ -125,6 +134,12 @@ pub struct Options {
     /// Whether the logs keep their entries until the program has archived them.
     #[doc(hidden)]
     pub archives_logs: bool,
+    /// The first bytes of the keys whose rows move from the database to cold files. If there are none, no row moves.
+    #[doc(hidden)]
+    pub cold_tables: &'static [u8],
+    /// Growth of a database after which its rows move. Tests lower it.
+    #[doc(hidden)]
+    pub cold_move_bytes: u64,
 }
 
 impl Default for Options {
@@ -147,6 +162,8 @@ impl Default for Options {
             commit: String::new(),
             backup_keys: Vec::new(),
             archives_logs: false,
+            cold_tables: &[],
+            cold_move_bytes: MOVE_BYTES,
             snapshot_every: 50_000,
             keep_entries: 10_000,
             compare_every: Duration::from_secs(60),

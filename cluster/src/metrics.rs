@@ -52,8 +52,12 @@ table! {
             "Id of the node that leads no partitions because it was far slower than its peers, or 0";
         SIZE_ON_DISK = "durahub_store_size_bytes", Bytes,
             "Size of the files of the database and of the log";
+        COLD_BYTES = "durahub_store_cold_bytes", Bytes,
+            "Size of the files of the cold rows";
+        DAMAGED_PARTITIONS = "durahub_store_damaged_partitions", Count,
+            "Partitions whose replica on this node runs although some of its cold rows are damaged";
         ROW_BYTES = "durahub_store_row_bytes", Bytes,
-            "Size of the live rows. After a compaction, their files are about twice as large";
+            "Size of the live rows. After a compaction, their files are about twice as large, except for cold rows";
         STORE_MEMORY = "durahub_store_memory_bytes", Bytes,
             "Estimated memory that the stored rows need beside the cache";
         RESERVE_BYTES = "durahub_store_reserve_bytes", Bytes,

@@ -33,13 +33,17 @@ pub enum Mistake {
     FireTimerEarly,
     /// A new leader does not send the work of the previous leader.
     ForgetOpenWork,
+    /// A manifest lists a cold file that is not synced.
+    SkipColdFileSync,
+    /// The deletion of a cold row leaves no tombstone.
+    SkipTombstone,
 }
 
 static ACTIVE: OnceLock<Mistake> = OnceLock::new();
 
 impl Mistake {
     /// All variants.
-    pub const ALL: [Mistake; 13] = [
+    pub const ALL: [Mistake; 15] = [
         Mistake::AcknowledgeBeforeSync,
         Mistake::ForgetVote,
         Mistake::ForgetLease,
@@ -53,6 +57,8 @@ impl Mistake {
         Mistake::ReleaseNoLock,
         Mistake::FireTimerEarly,
         Mistake::ForgetOpenWork,
+        Mistake::SkipColdFileSync,
+        Mistake::SkipTombstone,
     ];
 
     /// Turns this mistake on until the process ends. A process can make only one mistake.

@@ -63,6 +63,7 @@ pub(crate) fn from_cluster_error(error: Error) -> Status {
         // Clients repeat a call after `UNAVAILABLE`, so this code is allowed only if nothing was committed (R1.32,
         // R1.33).
         Error::NotLeader { .. } | Error::Stopping => ErrorReason::Unavailable.error(text),
+        _ if error.is_damaged_read() => ErrorReason::Internal.error(text),
         // The command may have been committed. `UNKNOWN` prevents clients from repeating the call automatically.
         Error::Unavailable(_) => ErrorReason::OutcomeUnknown.error(text),
         Error::TooLarge { .. } => ErrorReason::MessageTooLarge.error(text),

@@ -294,6 +294,7 @@ fn table(status: &StatusResponse) -> String {
         let lags: Option<Vec<_>> = group.replicas.iter().map(|replica| replica.lag).collect();
         let lag = lags.and_then(|lags| lags.into_iter().max());
         let has_quarantined_replica = group.replicas.iter().any(|replica| replica.quarantined);
+        let has_damaged_rows = group.replicas.iter().any(|replica| replica.has_damaged_rows);
         [
             if group.group == 0 { "0 (metadata)".to_owned() } else { group.group.to_string() },
             match (group.leader, group.last_leader) {
@@ -305,7 +306,8 @@ fn table(status: &StatusResponse) -> String {
             ids(true),
             ids(false),
             lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string())
-                + if has_quarantined_replica { " QUARANTINED" } else { "" },
+                + if has_quarantined_replica { " QUARANTINED" } else { "" }
+                + if has_damaged_rows { " DAMAGED" } else { "" },
         ]
     });
     let voters =
@@ -382,6 +384,7 @@ fn as_json(status: &StatusResponse) -> serde_json::Value {
                 "appliedIndex": replica.applied_index,
                 "lag": replica.lag,
                 "quarantined": replica.quarantined,
+                "hasDamagedRows": replica.has_damaged_rows,
             })
         });
         json!({

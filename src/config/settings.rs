@@ -153,7 +153,7 @@ settings! {
         warnings: Vec<String>,
     }
 
-    /// Watermarks for the free space of the disk with the data folder.
+    /// The data folder, and the watermarks for the free space of its disk.
     pub struct StorageConfig {
         /// Free disk space below which the node refuses new instances and new task hubs with RESOURCE_EXHAUSTED. Raise
         /// it when the disk fills quickly. auto: 512MiB, or a tenth of the disk if that is less.
@@ -162,6 +162,9 @@ settings! {
         /// fires no timers. Results of workers, reads and deletions are still possible. auto: 128MiB, or 4% of the disk
         /// if that is less.
         critical_free: Watermark = Watermark::Auto, any(), reload: true;
+        /// Moves instances, histories and entities from the database to compressed files. Turn it on for more than a million
+        /// stored instances: they then need almost no memory, less disk space, and no time at a start.
+        cold_rows: bool = false, any();
     }
 
     /// Limits for clients and workers.

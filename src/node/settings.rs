@@ -60,10 +60,19 @@ pub(crate) fn cluster_settings(
     options.avoids_slow_nodes = config.avoid_slow_nodes;
     // The node itself needs the other half. Its memory budget does not limit the page cache.
     options.check_progress.set_page_cache_bytes(pressure::memory_limit().map(|bytes| bytes / 2));
+    if config.storage.cold_rows {
+        options.cold_tables = engine::state::COLD_TABLES;
+    }
+    options.cold_move_bytes = test_move_bytes().unwrap_or(options.cold_move_bytes);
     options.snapshot_every = config.snapshot_every;
     options.keep_entries = config.snapshot_every / 5;
     options.limits.command_bytes = config.limits.max_message_bytes.0 + COMMAND_OVERHEAD;
     settings
+}
+
+/// With this variable, tests get many moves and merges of cold rows from little data. It is no setting for users.
+fn test_move_bytes() -> Option<u64> {
+    std::env::var("TEST_COLD_MOVE_BYTES").ok()?.parse().ok().filter(|bytes| *bytes >= 1024)
 }
 
 pub(crate) fn dispatch_settings(

@@ -134,11 +134,11 @@ pub(crate) struct LocalRows<'a>(pub(crate) &'a Partition);
 
 impl View for LocalRows<'_> {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.0.try_read_stale(|rows| rows.get(key))?
+        self.0.read_stale_if_present(|rows| rows.get(key))?
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
-        self.0.try_read_stale(|rows| rows.scan(from, to, visit));
+        self.0.read_stale_if_present(|rows| rows.scan(from, to, visit));
     }
 }
 

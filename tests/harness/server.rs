@@ -37,6 +37,14 @@ pub struct ServerOptions {
     pub program: Option<PathBuf>,
 }
 
+impl ServerOptions {
+    /// Turns on `storage.cold_rows`. A cold file then has half of `move_bytes`.
+    pub fn use_cold_rows(&mut self, move_bytes: u64) {
+        self.env.push(("DURAHUB_STORAGE_COLD_ROWS".into(), "true".into()));
+        self.env.push(("TEST_COLD_MOVE_BYTES".into(), move_bytes.to_string()));
+    }
+}
+
 /// The addresses of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {

@@ -8,6 +8,7 @@
 
 mod bank;
 mod cluster;
+mod cold_rows;
 mod crash;
 #[cfg(target_os = "linux")]
 mod debug_file;

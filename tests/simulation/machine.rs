@@ -8,6 +8,7 @@ use std::time::Duration;
 use durahub::config::Config;
 use durahub::node::in_process::InProcessNode;
 use durahub_cluster::FaultHook;
+use durahub_cluster::testing::Mistake;
 use parking_lot::Mutex;
 
 use crate::checks::groups;
@@ -65,6 +66,8 @@ impl Machine {
         config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
         config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);
         config.task_hubs.extend([live_worker::HUB.into(), crate::cancels::HUB.into()]);
+        config.storage.cold_rows = std::env::var_os("DURAHUB_COLD_ROWS").is_some()
+            || [Mistake::SkipColdFileSync, Mistake::SkipTombstone].into_iter().any(Mistake::is_on);
         match members {
             None => config.join = machines().iter().map(|machine| address(machine.id)).collect(),
             Some(members) if members.start() == members.end() => {}
@@ -137,6 +140,7 @@ impl Machine {
                     options.transport = Arc::new(SimulatedTransport::new(Arc::clone(&process)));
                     options.fault = FaultHook::new(exit.clone());
                     options.expelled = Arc::new(exit.clone());
+                    options.cold_move_bytes = 2 << 10;
                     options.compare_every = Duration::from_secs(3);
                 });
             let node = Arc::new(node.await?);

@@ -7,7 +7,7 @@
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
 //! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake, and `DURAHUB_TIME_BOUNDS=1`
-//! or `DURAHUB_SLOW_NODE=1` selects another scenario.
+//! or `DURAHUB_SLOW_NODE=1` selects another scenario. `DURAHUB_COLD_ROWS=1` moves rows to cold files.
 //! docs/internals/simulation.md says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
@@ -144,13 +144,22 @@ fn expect_all_to_pass(seeds: Range<u64>, variable: Option<(&str, String)>) {
 }
 
 /// `DURAHUB_SEEDS` is a number of seeds, or a range such as `5000..6000`.
-#[test]
-fn random_faults_violate_no_invariant() {
-    let seeds = env::var("DURAHUB_SEEDS").map_or(DEFAULT_SEEDS, |text| {
+fn seeds_or(default: Range<u64>) -> Range<u64> {
+    env::var("DURAHUB_SEEDS").map_or(default, |text| {
         let (first, end) = text.split_once("..").unwrap_or(("0", &text));
         first.parse().expect("a number")..end.parse().expect("a number")
-    });
-    expect_all_to_pass(seeds, None);
+    })
+}
+
+#[test]
+fn random_faults_violate_no_invariant() {
+    expect_all_to_pass(seeds_or(DEFAULT_SEEDS), None);
+}
+
+/// The seed has three nodes.
+#[test]
+fn random_faults_with_cold_rows_violate_no_invariant() {
+    expect_all_to_pass(seeds_or(1..2), Some(("DURAHUB_COLD_ROWS", "1".into())));
 }
 
 /// R2.5, R2.34, R2.36, R5.16, R7.3. The three seeds have one, three and five nodes.
@@ -191,6 +200,8 @@ fn stored_seed(mistake: Mistake) -> u64 {
         Mistake::ReleaseNoLock => 0,
         Mistake::FireTimerEarly => 25,
         Mistake::ForgetOpenWork => 0,
+        Mistake::SkipColdFileSync => 0,
+        Mistake::SkipTombstone => 0,
     }
 }
 

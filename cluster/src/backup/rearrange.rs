@@ -108,6 +108,7 @@ impl<'a> NewGroups<'a> {
         let Restore { point, members, engine, .. } = self.restore;
         for (number, mut group) in (0..).zip(self.groups) {
             group.write_batch()?;
+            group.rows.finish_new_rows()?;
             for index in point.log_index.. {
                 let seed = mix(mix(point.backup_id as u64 ^ u64::from(number)) ^ index);
                 let stamp = Batch { seed, ..Batch::default() }.stamp(index + 1, 0, point.time);
@@ -125,5 +126,28 @@ impl<'a> NewGroups<'a> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::restore::RestorePoint;
+    use crate::{NodeConfig, Storage};
+
+    #[test]
+    fn new_groups_merge_their_cold_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let storage = Storage::Folder(folder.path().into());
+        let mut config = NodeConfig::new(1, storage, 1, Arc::new(|| (1, 2)));
+        (config.options.cold_tables, config.options.cold_move_bytes) = (b"c", 64 << 10);
+        let point = RestorePoint { backup_id: 1, partitions: 1, log_index: 1, time: 1 };
+        let restore = Restore::begin(folder.path(), &config, point).unwrap();
+        let mut groups = NewGroups::new(&restore);
+        for number in 0..10 * BATCH_ROWS {
+            groups.add_row(1, format!("c{number:06}").into(), Bytes::from("value")).unwrap();
+        }
+        let runs = restore.engine.cold(KeySpace::State(1)).unwrap().rows().run_count();
+        assert!((1..=4).contains(&runs), "{runs} runs");
     }
 }

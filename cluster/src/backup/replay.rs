@@ -14,7 +14,7 @@ use crate::machine::{AnyMachine, Changes, StateMachine};
 use crate::metadata::RESERVED;
 use crate::raft::replay::ReplayedGroup;
 use crate::raft::restored_state;
-use crate::store::disk::DiskEngine;
+use crate::store::disk::{DatabaseOptions, DiskEngine};
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::SnapshotStream;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine};
@@ -46,7 +46,9 @@ impl Replay {
             crate::platform::remove_dir_all(&folder)?;
         }
         fs::create_dir(&folder)?;
-        let engine = Arc::new(DiskEngine::create(&folder, partitions + 1, restore.cache_bytes)?);
+        let options = DatabaseOptions { groups: partitions + 1, ..restore.database };
+        let engine = Arc::new(DiskEngine::create(&folder, options)?);
+        engine.cold_tier().inspect(|cold| cold.allow_moves());
         Ok(Replay { engine, machine: Arc::new(machine), groups: Vec::new(), is_temporary: true })
     }
 

@@ -16,10 +16,12 @@ use crate::error::StartError;
 use crate::hash::mix;
 use crate::machine::{Changes, Rows};
 use crate::metadata::RESERVED;
-use crate::node::data_dir::{FORMAT, NodeIdentity, RestoredDir};
+use crate::node::data_dir::{NodeIdentity, RestoredDir};
+use crate::node::identity::wanted_format;
 use crate::node::join::{check_members, cluster_of_members};
 use crate::raft::restored_state;
-use crate::store::disk::DiskEngine;
+use crate::store::cold::ColdGroup;
+use crate::store::disk::{DatabaseOptions, DiskEngine};
 use crate::store::log::record::INDEX_LIMIT;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::SnapshotReader;
@@ -45,7 +47,7 @@ pub struct Restore {
     identity: NodeIdentity,
     pub(super) members: BTreeMap<u64, String>,
     pub(super) point: RestorePoint,
-    pub(super) cache_bytes: u64,
+    pub(super) database: DatabaseOptions,
 }
 
 impl Restore {
@@ -69,7 +71,7 @@ impl Restore {
         };
         members.entry(node).or_insert_with(|| config.options.peer_address.clone());
         let identity = NodeIdentity {
-            format: FORMAT,
+            format: wanted_format(&config.options),
             cluster: format!("{cluster:032x}"),
             node,
             partitions: point.partitions,
@@ -77,16 +79,17 @@ impl Restore {
             joined: false,
         };
         let folder = RestoredDir::begin(path)?;
-        let engine = DiskEngine::create(path, point.partitions + 1, config.cache_bytes);
+        let database = config.database_options(point.partitions);
+        let engine = DiskEngine::create(path, database).and_then(|engine| {
+            if let Some(cold) = engine.cold_tier() {
+                cold.allow_moves();
+                // A group merges its files only after its check, and these groups are empty.
+                cold.groups().iter().try_for_each(ColdGroup::end_check)?;
+            }
+            Ok(engine)
+        });
         let engine = engine.map_err(|cause| StartError::Folder { path: path.to_owned(), cause })?;
-        Ok(Restore {
-            engine: Arc::new(engine),
-            folder,
-            identity,
-            members,
-            point,
-            cache_bytes: config.cache_bytes,
-        })
+        Ok(Restore { engine: Arc::new(engine), folder, identity, members, point, database })
     }
 
     /// A file that the caller may use until the restore ends, for example for a download.

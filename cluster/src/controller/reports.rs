@@ -311,6 +311,7 @@ fn group_report(partition: &Partition) -> Option<GroupReport> {
         membership_index: progress.membership_index,
         quarantined: is_quarantined,
         damaged: false,
+        has_damaged_rows: partition.cold_damage().is_some(),
         without_quorum: !progress.has_quorum,
         growing: !group.has_caught_up(),
         begun: partition.replica_record().map(|record| record.epoch),

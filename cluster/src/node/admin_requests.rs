@@ -363,6 +363,7 @@ fn group_status(group: u32, reports: &BTreeMap<u64, NodeReport>) -> GroupStatus 
             applied_index: applied,
             lag,
             quarantined: own.is_some_and(|own| own.quarantined),
+            has_damaged_rows: own.is_some_and(|own| own.has_damaged_rows),
         }
     });
     GroupStatus {

@@ -8,6 +8,7 @@
 //! <data>/reserve   occupies disk space for a start and for a compaction
 //! <data>/sled/     the databases, one folder each; the file `log-ends` says how far each Raft log was synced, and
 //!                  `starts` contains the start history of the node
+//! <data>/cold/     the files of the cold rows, one folder per group
 //! <data>/log/      the Raft logs and votes of all groups
 //! <data>/snap/     snapshot files, one folder per group
 //! <data>/restore/  exists only while a restore runs, or after an interrupted restore
@@ -32,8 +33,10 @@ use super::identity::{
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::platform;
+use crate::store::cold::COLD_FOLDER;
 use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
 use crate::store::files::{self, replace_file, sync_dir};
+use crate::store::log::log_ends::LogEnds;
 use crate::store::reserve::Reserve;
 use crate::store::sled::{LOG_ENDS, STARTS, missing_file};
 use crate::store::{is_full, segments};
@@ -204,7 +207,7 @@ impl RestoredDir {
     pub(crate) fn begin(path: &Path) -> Result<Self, StartError> {
         let lock = lock_folder(path)?;
         let contains = |name| path.join(name).exists();
-        let has_data = contains(DATABASE_FOLDER) || contains(LOG_FOLDER);
+        let has_data = [DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER].into_iter().any(contains);
         if has_node(path) || has_data && !contains(RESTORE_FOLDER) {
             return Err(StartError::NotEmpty { path: path.to_owned() });
         }
@@ -213,7 +216,7 @@ impl RestoredDir {
             fs::create_dir_all(folder.temporary_folder())?;
             sync_dir(path)?;
             let _ = fs::remove_file(path.join(JOINING));
-            folder.remove(&[DATABASE_FOLDER, LOG_FOLDER])
+            folder.remove(&[DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER])
         };
         prepare().map_err(folder_error(path))?;
         Ok(folder)
@@ -225,6 +228,8 @@ impl RestoredDir {
 
     /// Stores the identity. The database and the log must be synced.
     pub(crate) fn finish(&mut self, identity: NodeIdentity) -> io::Result<()> {
+        // Without this file, the first start would accept damaged rows.
+        LogEnds::default().create(&self.path.join(DATABASE_FOLDER).join(LOG_ENDS))?;
         store_record(&self.path, &Record { identity, has_database: true, is_copy: false })?;
         self.is_finished = true;
         self.remove(&[RESTORE_FOLDER])
@@ -240,7 +245,7 @@ impl Drop for RestoredDir {
     fn drop(&mut self) {
         if !self.is_finished {
             // After an error, the mark of the unfinished restore remains, so no node starts with these files.
-            let _ = self.remove(&[DATABASE_FOLDER, LOG_FOLDER, RESTORE_FOLDER]);
+            let _ = self.remove(&[DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER, RESTORE_FOLDER]);
         }
     }
 }
@@ -483,9 +488,9 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused_whatever_its_other_fields_are() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("node"), r#"{"format": 8, "name": "x"}"#).unwrap();
+        fs::write(dir.path().join("node"), r#"{"format": 9, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 8, known: 7, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 9, known: 8, .. }), "{error}");
     }
 
     #[test]

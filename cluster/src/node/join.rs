@@ -22,8 +22,8 @@ use crate::config::{NodeConfig, Options, Storage};
 use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
-use crate::node::data_dir::{DataDir, FORMAT, NodeIdentity};
-use crate::node::identity::SHARDS_FORMAT;
+use crate::node::data_dir::{DataDir, NodeIdentity};
+use crate::node::identity::{SHARDS_FORMAT, wanted_format};
 use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
@@ -61,7 +61,11 @@ pub(crate) async fn determine_identity(
     }
     Ok(NodeIdentity {
         // Other members may have an older version.
-        format: if config.options.initial_members.len() > 1 { SHARDS_FORMAT } else { FORMAT },
+        format: if config.options.initial_members.len() > 1 {
+            SHARDS_FORMAT
+        } else {
+            wanted_format(&config.options)
+        },
         cluster: cluster_of_list.unwrap_or_else(|| format!("{:016x}{:016x}", random(), random())),
         node,
         partitions: config.partitions,

@@ -15,12 +15,14 @@
 //! - [`peer_requests`]: answers the calls of other nodes;
 //! - [`admin_requests`]: answers the requests of operators;
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
-//! - [`store_tasks`]: background tasks for the database and the data folder.
+//! - [`store_tasks`]: background tasks for the database and the data folder;
+//! - [`late_damage`]: finds damaged cold rows, and has their replica replaced.
 
 pub(crate) mod admin_requests;
 pub mod data_dir;
-mod identity;
+pub(crate) mod identity;
 pub mod join;
+mod late_damage;
 pub(crate) mod peer_requests;
 pub(crate) mod reachability;
 pub(crate) mod registration;
@@ -67,10 +69,13 @@ use crate::raft::leadership::Leadership;
 use crate::raft::log_purge::NodeLog;
 use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::KeyValueEngine;
+use crate::store::cold::ColdGroup;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, FORMAT, NodeIdentity};
+use identity::wanted_format;
 use join::check_addresses;
+use late_damage::LateDamage;
 use reachability::Reachability;
 use registration::Registration;
 use removal::{Removal, refusal_hook};
@@ -241,8 +246,18 @@ impl Node {
         let mut tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
             tokio::spawn(Arc::clone(&store).compact_regularly()),
-            tokio::spawn(store.raise_format(Arc::clone(&data_dir))),
+            tokio::spawn(store.raise_format(Arc::clone(&data_dir), wanted_format(&options))),
         ];
+        metrics::DAMAGED_PARTITIONS.set(0.0);
+        if engine.cold_tier().is_some_and(|cold| cold.groups().iter().any(ColdGroup::is_wanted)) {
+            let damage = LateDamage {
+                engine: Arc::clone(&engine),
+                groups: Arc::clone(&groups),
+                metadata: Arc::clone(&metadata),
+                reports: Arc::clone(&reports),
+            };
+            tasks.push(tokio::spawn(damage.watch(session)));
+        }
         if options.archives_logs {
             tasks.push(tokio::spawn(hold_logs(
                 groups[0].clone(),

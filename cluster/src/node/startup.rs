@@ -12,7 +12,9 @@ use crate::machine::GroupId;
 use crate::metadata::Metadata;
 use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
+use crate::node::identity::COLD_FORMAT;
 use crate::node::join::determine_identity;
+use crate::node::store_tasks::allow_moves;
 use crate::partition::Partition;
 use crate::raft::group::ReplicaContext;
 use crate::store::disk::DiskEngine;
@@ -47,10 +49,14 @@ pub(crate) async fn open_store(
     let open = async {
         let mut engine: Arc<dyn KeyValueEngine> = Arc::new(MemoryEngine::default());
         if let Some(data_dir) = data_dir {
-            let (path, cache_bytes) = (path.clone(), config.cache_bytes);
+            let (path, options) = (path.clone(), config.database_options(partitions));
             let open = if data_dir.has_log_files() { DiskEngine::open } else { DiskEngine::create };
-            let disk = spawn_blocking(move || open(&path, partitions + 1, cache_bytes)).await??;
+            let disk = spawn_blocking(move || open(&path, options)).await??;
             data_dir.note_database(disk.disk_space().is_some_and(|it| it.has_shared_database()))?;
+            // A start can repeat the installation of a snapshot, which must not fill the database.
+            if data_dir.identity().format >= COLD_FORMAT {
+                allow_moves(&disk);
+            }
             engine = Arc::new(spawn_blocking(move || disk.delete_old_log().map(|()| disk)).await??);
         }
         let flusher = Flusher::start(Arc::clone(&engine), config.options.fault.clone())?;
@@ -159,17 +165,14 @@ pub(crate) async fn open_groups(
 mod tests {
     use super::*;
     use crate::store::WriteBatch;
-    use crate::store::reserve::Reserve;
+    use crate::store::disk::DatabaseOptions;
     use crate::store::sled::SledEngine;
 
     #[tokio::test]
     async fn log_of_an_older_version_moves_out_of_the_database() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-        let open_database = || {
-            SledEngine::open(&dir.path().join("sled"), 2, 8 << 20, Reserve::new(dir.path()))
-                .unwrap()
-        };
+        let open_database = || SledEngine::open(dir.path(), DatabaseOptions::for_test(2)).unwrap();
         let record = |index: u64| (keys::record(1, index), Some(vec![index as u8; 4000]));
         let mut log: WriteBatch = (0..2500).map(record).collect();
         log.push((keys::pointer(keys::VOTE, 1), Some(b"vote".to_vec())));
@@ -182,7 +185,7 @@ mod tests {
         std::fs::write(dir.path().join("node"), identity).unwrap();
 
         // An interrupted start has left a copy. The older version may have changed its log since then.
-        let interrupted = DiskEngine::create(dir.path(), 2, 8 << 20).unwrap();
+        let interrupted = DiskEngine::create(dir.path(), DatabaseOptions::for_test(2)).unwrap();
         interrupted.write(KeySpace::Log, vec![record(9999)]).unwrap();
         interrupted.sync().unwrap();
         interrupted.close();

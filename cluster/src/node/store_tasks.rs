@@ -13,8 +13,8 @@ use crate::config::Options;
 use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
 use crate::metrics;
-use crate::node::data_dir::{DataDir, FORMAT};
-use crate::node::identity::SHARDS_FORMAT;
+use crate::node::data_dir::DataDir;
+use crate::node::identity::{COLD_FORMAT, SHARDS_FORMAT};
 use crate::partition::Partition;
 use crate::store::space::{DiskSpace, StoreSizes, Urgency};
 use crate::store::{FaultHook, KeyValueEngine, WriteBatch};
@@ -113,12 +113,22 @@ impl StoreTasks {
     }
 
     /// Raises the format of the data folder as far as no node can return to an older version.
-    pub(crate) async fn raise_format(self: Arc<Self>, data_dir: Arc<Mutex<Option<DataDir>>>) {
-        if self.reach_format(&data_dir, SHARDS_FORMAT).await {
-            self.allow_split();
-            for format in SHARDS_FORMAT + 1..=FORMAT {
-                self.reach_format(&data_dir, format).await;
+    pub(crate) async fn raise_format(
+        self: Arc<Self>,
+        data_dir: Arc<Mutex<Option<DataDir>>>,
+        wanted: u32,
+    ) {
+        if !self.reach_format(&data_dir, SHARDS_FORMAT).await {
+            return;
+        }
+        self.allow_split();
+        for format in SHARDS_FORMAT + 1..=wanted {
+            if !self.reach_format(&data_dir, format).await {
+                return;
             }
+        }
+        while wanted >= COLD_FORMAT && !allow_moves(&*self.engine) {
+            sleep(CHECK_PAUSE).await;
         }
     }
 
@@ -239,6 +249,7 @@ impl StoreTasks {
         let (sizes, obstacle) = (space.sizes(), space.obstacle().unwrap_or_default());
         let store_bytes = sizes.database_bytes + self.engine.log_bytes();
         metrics::SIZE_ON_DISK.set(store_bytes as f64);
+        metrics::COLD_BYTES.set(sizes.cold_bytes as f64);
         metrics::ROW_BYTES.set(sizes.row_bytes as f64);
         metrics::RESERVE_BYTES.set(sizes.reserve_bytes as f64);
         metrics::STORE_MEMORY.set(sizes.memory_bytes as f64);
@@ -246,6 +257,15 @@ impl StoreTasks {
         let mut report = self.reports.store.lock();
         *report = StoreReport { store_bytes, row_bytes, memory_bytes, obstacle, ..*report };
     }
+}
+
+/// Lets rows move to cold files. Returns false if the node must first split a shared database.
+pub(super) fn allow_moves(engine: &dyn KeyValueEngine) -> bool {
+    let is_split = !engine.disk_space().is_some_and(DiskSpace::has_shared_database);
+    if is_split {
+        engine.cold_tier().inspect(|cold| cold.allow_moves());
+    }
+    is_split
 }
 
 /// Writes each change of the command set that all nodes have confirmed to the data folder, if the node has one.

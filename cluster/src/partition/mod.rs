@@ -388,9 +388,22 @@ impl<M: 'static> Partition<M> {
         }
     }
 
-    /// Like [`Partition::read_stale`], but returns `None` if this node has no readable replica.
+    /// Like [`Partition::read_stale`], but returns `None` if this node has no readable replica, or if `f` needs a
+    /// damaged file.
     pub fn try_read_stale<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
+        self.readable_replica()?.rows.read_if_intact(f)
+    }
+
+    /// Like [`Partition::try_read_stale`], for a caller that takes `None` for missing rows. A damaged file is a storage fault.
+    #[doc(hidden)]
+    pub fn read_stale_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
         self.readable_replica()?.rows.read_if_present(f)
+    }
+
+    /// Describes the damage that the running replica has found in its cold rows.
+    #[doc(hidden)]
+    pub fn cold_damage(&self) -> Option<String> {
+        self.local_replica().ok()?.rows.cold_damage()
     }
 
     /// Writes the changed rows of this node's replica to disk. Normally, they stay in memory for some time.

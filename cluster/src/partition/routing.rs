@@ -273,6 +273,7 @@ impl<M: 'static> Partition<M> {
         mut attempt: impl FnMut(u64) -> F,
     ) -> Result<T, Error> {
         let to_read_error = |error| match error {
+            error if error.is_damaged_read() => error,
             Error::Unavailable(reason) => {
                 tracing::debug!(partition = self.id().0, %reason, "a read found no leader with a quorum");
                 Error::NotLeader { leader: None }
@@ -296,7 +297,10 @@ impl<M: 'static> Partition<M> {
             partition.try_read_stale(|rows| partition.inner.context.machine.answer(rows, &query))
         });
         let answer = answer.await.map_err(Error::unavailable)?;
-        let answer = answer.ok_or_else(|| self.stopped_error())?;
+        let answer = answer.ok_or_else(|| match self.cold_damage() {
+            Some(_) => Error::damaged_read(),
+            None => self.stopped_error(),
+        })?;
         answer.ok_or_else(|| Error::unavailable("the leader's version does not know this read"))
     }
 

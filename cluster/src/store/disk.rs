@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::reserve::Reserve;
+use super::cold::{ColdOptions, ColdTier};
 use super::segments::{SEGMENT_BYTES, SegmentLog};
 use super::sled::SledEngine;
 use super::space::DiskSpace;
@@ -21,6 +21,22 @@ pub(crate) const LOG_FOLDER: &str = "log";
 /// The copy of an old log syncs after this number of keys, to limit its memory.
 const KEYS_PER_SYNC: usize = 1024;
 
+/// The settings of a database.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DatabaseOptions {
+    /// Number of groups, with the metadata group.
+    pub(crate) groups: u32,
+    pub(crate) cache_bytes: u64,
+    pub(crate) cold: ColdOptions,
+}
+
+impl DatabaseOptions {
+    #[cfg(test)]
+    pub(crate) fn for_test(groups: u32) -> Self {
+        Self { groups, cache_bytes: 8 << 20, cold: ColdOptions::default() }
+    }
+}
+
 /// A [`KeyValueEngine`] that stores its data in the data folder of a node.
 pub(crate) struct DiskEngine {
     log: SegmentLog,
@@ -30,8 +46,8 @@ pub(crate) struct DiskEngine {
 impl DiskEngine {
     /// Creates the log files of a data folder. Older versions stored the Raft logs in the database, so this function
     /// copies those logs. The database keeps them until [`DiskEngine::delete_old_log`], so a start can repeat the copy.
-    pub(crate) fn create(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
-        let database = open_database(folder, groups, cache_bytes)?;
+    pub(crate) fn create(folder: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let database = open_database(folder, options)?;
         let log = SegmentLog::create(&folder.join(LOG_FOLDER), segment_bytes())?;
         let mut copied = 0;
         database.scan(KeySpace::Log, &[], keys::LOG_END, &mut |key, value| {
@@ -53,9 +69,9 @@ impl DiskEngine {
     }
 
     /// Opens a data folder that has log files.
-    pub(crate) fn open(folder: &Path, groups: u32, cache_bytes: u64) -> io::Result<Self> {
+    pub(crate) fn open(folder: &Path, options: DatabaseOptions) -> io::Result<Self> {
         let log = SegmentLog::open(&folder.join(LOG_FOLDER))?;
-        Ok(Self { log, database: open_database(folder, groups, cache_bytes)? })
+        Ok(Self { log, database: open_database(folder, options)? })
     }
 
     /// Deletes the Raft logs that an older version has left in the database.
@@ -68,21 +84,16 @@ impl DiskEngine {
     #[cfg(test)]
     pub(crate) fn for_test(folder: &Path) -> Self {
         let open = if folder.join(LOG_FOLDER).exists() { Self::open } else { Self::create };
-        open(folder, 3, 8 << 20).unwrap()
+        open(folder, DatabaseOptions::for_test(3)).unwrap()
     }
 }
 
-fn open_database(
-    folder: &Path,
-    groups: u32,
-    cache_bytes: u64,
-) -> io::Result<Box<dyn KeyValueEngine>> {
-    let path = folder.join(DATABASE_FOLDER);
+fn open_database(folder: &Path, options: DatabaseOptions) -> io::Result<Box<dyn KeyValueEngine>> {
     #[cfg(feature = "testing")]
     if crate::testing::simulated_host().is_some() {
-        return Ok(Box::new(super::journal::JournalEngine::open(&path)?));
+        return Ok(Box::new(super::journal::JournalEngine::open(folder, options)?));
     }
-    Ok(Box::new(SledEngine::open(&path, groups, cache_bytes, Reserve::new(folder))?))
+    Ok(Box::new(SledEngine::open(folder, options)?))
 }
 
 fn segment_bytes() -> usize {
@@ -113,6 +124,10 @@ impl KeyValueEngine for DiskEngine {
             KeySpace::Log => self.log.scan(from, to, visit),
             KeySpace::State(_) => self.database.scan(space, from, to, visit),
         }
+    }
+
+    fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
+        self.database.scan_hot(space, visit)
     }
 
     fn keys(
@@ -156,6 +171,10 @@ impl KeyValueEngine for DiskEngine {
 
     fn disk_space(&self) -> Option<&dyn DiskSpace> {
         self.database.disk_space()
+    }
+
+    fn cold_tier(&self) -> Option<&ColdTier> {
+        self.database.cold_tier()
     }
 
     fn is_volatile(&self) -> bool {

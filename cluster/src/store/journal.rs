@@ -2,22 +2,32 @@
 //!
 //! The journal gives the same promises as sled: a batch is atomic, a sync makes all batches durable, and a crash loses
 //! only the newest batches. The rows are in memory, and a file contains all batches in order.
+//!
+//! The cold rows are the real ones. Instead of a compaction, a sync moves them: one batch deletes the rows, and names a new folder
+//! with their manifest.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use parking_lot::Mutex;
 
+use super::cold::{COLD_FOLDER, ColdGroup, ColdTier};
+use super::disk::{DATABASE_FOLDER, DatabaseOptions};
 use super::files::sync_dir;
 use super::memory::MemoryEngine;
 use super::sled::folders::ROWS;
-use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch};
+use super::space::Urgency;
+use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys};
 use crate::host;
 
 /// Like sled, the journal writes a full buffer without a sync. The size is in bytes.
 const BUFFER_BYTES: usize = 4 << 10;
+
+/// The key with the number of a group's moves. It follows all keys that the group can see.
+const MOVES: &[u8] = keys::STATE_END;
 
 /// One write. The file contains its length, its CRC-32 and its encoding.
 #[derive(prost::Message)]
@@ -41,15 +51,19 @@ pub(crate) struct JournalEngine {
     rows: MemoryEngine,
     file: File,
     buffer: Mutex<Vec<u8>>,
+    folder: PathBuf,
+    cold: Option<ColdTier>,
 }
 
 impl JournalEngine {
-    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let path = data.join(DATABASE_FOLDER);
         // One file has the rows of all groups, like a shared database.
         let folder = path.join("1");
         fs::create_dir_all(&folder)?;
         let file = File::options().create(true).append(true).open(folder.join(ROWS))?;
-        let journal = Self { rows: MemoryEngine::default(), file, buffer: Mutex::default() };
+        let (rows, buffer) = (MemoryEngine::default(), Mutex::default());
+        let mut journal = Self { rows, file, buffer, folder: folder.clone(), cold: None };
         let stored = fs::read(folder.join(ROWS))?;
         let mut rest = &stored[..];
         while let Some((Record { group, changes }, after)) = read_record(rest) {
@@ -64,38 +78,77 @@ impl JournalEngine {
         journal.write(KeySpace::State(0), WriteBatch::new())?;
         journal.sync()?;
         sync_dir(&folder)?;
-        sync_dir(path)?;
+        sync_dir(&path)?;
+        if !options.cold.tables.is_empty() {
+            let current = |group| Ok(journal.manifest_folder(group, journal.moves(group)?));
+            let databases: Vec<PathBuf> =
+                (1..options.groups).map(current).collect::<io::Result<_>>()?;
+            for database in &databases {
+                fs::create_dir_all(database)?;
+                sync_dir(database)?;
+            }
+            sync_dir(&folder)?;
+            let folder = data.join(COLD_FOLDER);
+            journal.cold =
+                Some(ColdTier::open(&folder, databases, options.cold, options.cache_bytes)?);
+        }
         Ok(journal)
     }
-}
 
-/// Returns the first record and the bytes after it. `None` if the record is torn.
-fn read_record(mut bytes: &[u8]) -> Option<(Record, &[u8])> {
-    let (length, crc) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
-    let (record, rest) = bytes.split_at_checked(length as usize)?;
-    let is_intact = length > 0 && crc32fast::hash(record) == crc;
-    if !is_intact {
-        return None;
-    }
-    Some((prost::Message::decode(record).ok()?, rest))
-}
-
-impl KeyValueEngine for JournalEngine {
-    fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>> {
-        self.rows.get(space, key)
+    fn moves(&self, group: u32) -> io::Result<u32> {
+        Ok(self.rows.get(KeySpace::State(group), MOVES)?.map_or(0, |mut bytes| bytes.get_u32()))
     }
 
-    fn scan(
+    fn manifest_folder(&self, group: u32, moves: u32) -> PathBuf {
+        self.folder.join(format!("group-{group}.{moves}"))
+    }
+
+    fn hot_rows(
         &self,
         space: KeySpace,
         from: &[u8],
         to: &[u8],
-        visit: RowVisitor<'_>,
-    ) -> io::Result<()> {
-        self.rows.scan(space, from, to, visit)
+    ) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let mut rows = Vec::new();
+        self.rows.scan(space, from, to, &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(rows)
     }
 
-    fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
+    fn move_rows_if_due(&self, cold: &ColdGroup, move_bytes: u64) -> io::Result<()> {
+        let (group, space) = (cold.number(), KeySpace::State(cold.number()));
+        let rows = self.hot_rows(space, &[], keys::STATE_END)?;
+        let movable = rows.iter().filter(|(key, _)| cold.moves(key));
+        if movable.map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>() < move_bytes {
+            return Ok(());
+        }
+        let (mut moving, moves) = (cold.begin_move(&|_| Ok(())), self.moves(group)? + 1);
+        let mut batch = vec![(MOVES.to_vec(), Some(moves.to_be_bytes().to_vec()))];
+        for (key, value) in rows {
+            if moving.take(&key, &value)? {
+                batch.push((key, None));
+            }
+        }
+        let folder = self.manifest_folder(group, moves);
+        fs::create_dir_all(&folder)?;
+        sync_dir(&self.folder)?;
+        moving.store(&folder)?;
+        moving.keep_files();
+        self.append(space, batch)?;
+        moving.publish(folder);
+        self.sync_file()?;
+        fs::remove_dir_all(self.manifest_folder(group, moves - 1))
+    }
+
+    fn sync_file(&self) -> io::Result<()> {
+        self.rows.sync()?;
+        (&self.file).write_all(&std::mem::take(&mut *self.buffer.lock()))?;
+        host::sync_data(&self.file)
+    }
+
+    fn append(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
         self.rows.write(space, batch.clone())?;
         let group = if let KeySpace::State(group) = space { Some(group) } else { None };
         let changes = batch.into_iter().map(|(key, value)| Change { key, value }).collect();
@@ -112,11 +165,69 @@ impl KeyValueEngine for JournalEngine {
         }
         Ok(())
     }
+}
+
+/// Returns the first record and the bytes after it. `None` if the record is torn.
+fn read_record(mut bytes: &[u8]) -> Option<(Record, &[u8])> {
+    let (length, crc) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
+    let (record, rest) = bytes.split_at_checked(length as usize)?;
+    let is_intact = length > 0 && crc32fast::hash(record) == crc;
+    if !is_intact {
+        return None;
+    }
+    Some((prost::Message::decode(record).ok()?, rest))
+}
+
+impl KeyValueEngine for JournalEngine {
+    fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let hot = self.rows.get(space, key)?;
+        match self.cold(space) {
+            Some(cold) => cold.rows().get_under(key, hot.as_deref()),
+            None => Ok(hot),
+        }
+    }
+
+    fn scan(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        visit: RowVisitor<'_>,
+    ) -> io::Result<()> {
+        let Some(mut scan) = self.cold(space).and_then(|cold| cold.begin_scan(from, to)) else {
+            return self.rows.scan(space, from, to, visit);
+        };
+        let mut next = Some(from.to_vec());
+        while let Some(from) = next {
+            let hot = self.hot_rows(space, &from, to)?.into_iter().map(Ok);
+            next = scan.visit_from(&from, hot, visit)?;
+        }
+        Ok(())
+    }
+
+    fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
+        self.rows.scan(space, &[], keys::STATE_END, visit)
+    }
+
+    fn write(&self, space: KeySpace, mut batch: WriteBatch) -> io::Result<()> {
+        match self.cold(space) {
+            Some(cold) => cold.write_above(&mut batch, |batch| self.append(space, batch.clone())),
+            None => self.append(space, batch),
+        }
+    }
 
     fn sync(&self) -> io::Result<()> {
-        self.rows.sync()?;
-        (&self.file).write_all(&std::mem::take(&mut *self.buffer.lock()))?;
-        host::sync_data(&self.file)
+        self.sync_file()?;
+        let Some(tier) = &self.cold else { return Ok(()) };
+        for cold in tier.groups() {
+            self.move_rows_if_due(cold, tier.options().move_bytes)?;
+            cold.merge_step(Urgency::Busy, &|_| Ok(()));
+        }
+        Ok(())
+    }
+
+    fn cold_tier(&self) -> Option<&ColdTier> {
+        self.cold.as_ref()
     }
 
     fn is_volatile(&self) -> bool {
@@ -124,6 +235,7 @@ impl KeyValueEngine for JournalEngine {
     }
 
     fn close(&self) {
+        self.cold.iter().for_each(ColdTier::close);
         self.rows.close();
     }
 }

@@ -19,9 +19,12 @@
 //! ```text
 //! 0x00                              applied record: position, membership, group time
 //! 0x00 0x01                         checksum of all other keys of the group (checksum.rs)
+//! 0x00 0x02 key                     first:u32 end:u32, the surplus chunks of a row; only in a group with cold rows
 //! 0x01 key                          row: 0x00 value; 0x01 length:u32 for a row in chunks; 0x02 length:u16 LZ4 block
 //! 0x02 key n:u32                    chunk n of a row
 //! ```
+//!
+//! An empty row or chunk is the tombstone of a [cold](super::cold) one.
 
 use std::ops::Range;
 
@@ -49,6 +52,8 @@ pub(crate) const LOG_END: &[u8] = &[0xff];
 pub(crate) const APPLIED: &[u8] = &[0x00];
 /// Key of the checksum of all other keys in the state space of a group.
 pub(crate) const CHECKSUM: &[u8] = &[0x00, 0x01];
+/// First bytes of the keys that name the surplus chunks of a row.
+pub(crate) const SURPLUS: &[u8] = &[0x00, 0x02];
 /// First byte of the keys of state rows.
 pub(crate) const ROW: u8 = 0x01;
 /// First byte of the keys that hold chunks of large state rows.

@@ -2,7 +2,8 @@
 //!
 //! Each node has one [`KeyValueEngine`], an ordered key-value store on disk or in memory. One key space contains the
 //! Raft logs of all groups. Each group also has a key space for its state rows. The engine on [`disk`] stores the logs
-//! in [`segments`] and the rows in [`sled`]. These modules use the engine:
+//! in [`segments`] and the rows in [`sled`], from where the large tables can move to [`cold`] files. These modules use the
+//! engine:
 //!
 //! - [`log`]: the Raft log of one group, and the flusher that syncs the logs of all groups together (group commit);
 //! - [`state`]: the state rows of one group, their snapshots and their deletion;
@@ -14,6 +15,7 @@
 //! The engine has no flush timer, no asynchronous flush and no transactions. Values are limited to [`VALUE_LIMIT`]
 //! bytes, because sled 0.34 writes larger leaves into separate files, each of which needs its own sync.
 
+pub(crate) mod cold;
 #[cfg(test)]
 mod conformance;
 pub(crate) mod disk;
@@ -75,6 +77,11 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
         visit: RowVisitor<'_>,
     ) -> io::Result<()>;
 
+    /// Visits all keys of a group that are in the database, and the tombstones of its [`cold`] rows.
+    fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
+        self.scan(space, &[], keys::STATE_END, visit)
+    }
+
     /// Writes a batch atomically: after a crash, either all of its changes are present or none.
     ///
     /// Concurrent readers may see a part of the batch. Callers that need a consistent view must use a lock of their
@@ -122,6 +129,16 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
     /// The disk space of the rows. `None` if the engine does not manage any.
     fn disk_space(&self) -> Option<&dyn space::DiskSpace> {
         None
+    }
+
+    /// The cold rows of all groups. `None` if the engine cannot have any.
+    fn cold_tier(&self) -> Option<&cold::ColdTier> {
+        None
+    }
+
+    /// The cold rows of one group. `get`, `scan` and `write` include them.
+    fn cold(&self, space: KeySpace) -> Option<&cold::ColdGroup> {
+        self.cold_tier()?.group(space)
     }
 
     /// True if the engine loses its data when the process ends. Such an engine needs no disk syncs.

@@ -33,11 +33,20 @@ impl std::iter::Sum for RowTotals {
     }
 }
 
+/// The rows of a received snapshot, by the place where they will be stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SnapshotRows {
+    pub(crate) hot: RowTotals,
+    pub(crate) cold_bytes: u64,
+}
+
 /// The disk space of the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreSizes {
     /// Size of the files that contain the rows.
     pub(crate) database_bytes: u64,
+    /// The part of `database_bytes` that is in cold files.
+    pub(crate) cold_bytes: u64,
     /// Size of the live rows.
     pub(crate) row_bytes: u64,
     pub(crate) reserve_bytes: u64,
@@ -89,8 +98,8 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Adapts the reserve to the rows. See [`Reserve::resize`](super::reserve::Reserve::resize).
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()>;
 
-    /// Compacts the part of the database that frees the most space. Returns false if no compaction is worthwhile. Other
-    /// threads can read and write meanwhile.
+    /// Compacts the part of the database that frees the most space, and continues a merge of cold files. Returns false if
+    /// neither is worthwhile. Other threads can read and write meanwhile.
     ///
     /// # Errors
     /// After an error, the engine must not be used any more.
@@ -124,7 +133,7 @@ pub(crate) trait SnapshotSpace {
     fn snapshot_budget(&self) -> u64;
 
     /// The largest growth of the database while `rows` replace the rows of a group.
-    fn replacement_bytes(&self, group: u32, rows: RowTotals) -> u64;
+    fn replacement_bytes(&self, group: u32, rows: SnapshotRows) -> u64;
 
     /// Takes space from the reserve. So the free space, which decides about new work, stays.
     fn lend(&self, bytes: u64);

@@ -86,6 +86,8 @@ pub(crate) use retry::IndexedRetry;
 #[doc(hidden)]
 pub use retry::Retry;
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
+#[doc(hidden)]
+pub use tables::COLD_TABLES;
 pub use task::TaskRecord;
 #[doc(hidden)]
 pub use terms::TermIndex;

@@ -142,6 +142,27 @@ pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
 /// Index of the activities that the server retries, by task hub, time of the first failure, and key of the first attempt.
 pub(crate) static RETRIES: Table<(u32, i64, ActionKey), IndexedRetry> = Table::new(&[0x37]);
 
+/// The first bytes of the tables that grow with the stored instances. A node may keep their rows in cold files, which are slower to
+/// read. Timers, queues and everything else that a new leader reads completely must not be here.
+#[doc(hidden)]
+pub static COLD_TABLES: &[u8] = &[
+    INSTANCES.prefix()[0],
+    HISTORY_BY_INSTANCE.prefix()[0],
+    INSTANCES_BY_CREATION.prefix()[0],
+    INSTANCES_BY_END.prefix()[0],
+    CHILDREN.prefix()[0],
+    ENTITIES.prefix()[0],
+    ENTITY_STATES.prefix()[0],
+    CHILDREN_BY_PARENT.prefix()[0],
+    KEPT_EVENTS.prefix()[0],
+    REQUEST_KEYS.prefix()[0],
+    EXPIRING_KEYS.prefix()[0],
+    INSTANCES_BY_TERM.prefix()[0],
+    HISTORY_BY_GENERATION.prefix()[0],
+    RUNS_BY_END.prefix()[0],
+    EVICTABLE_KEYS.prefix()[0],
+];
+
 /// Index for lists of orchestrations: task hub, number of the status, and position in the list. A list of several
 /// statuses merges the rows of these statuses. Entities are in other indexes.
 pub(crate) type ListIndex = Table<(u32, u32, ListCursor), ()>;

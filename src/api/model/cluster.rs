@@ -87,6 +87,8 @@ pub(crate) struct Replica {
     pub(crate) is_reachable: bool,
     /// Whether the replica was stopped because its data differs from the other replicas.
     pub(crate) is_quarantined: bool,
+    /// Whether a block of the replica's cold files is damaged. Calls that need its rows fail.
+    pub(crate) has_damaged_rows: bool,
     /// Number of log entries that the replica has not applied yet.
     pub(crate) entries_behind: Option<u64>,
 }
@@ -189,6 +191,7 @@ fn replica(replica: &peer::ReplicaStatus) -> Replica {
         is_voter: replica.voter,
         is_reachable: replica.reachable,
         is_quarantined: replica.quarantined,
+        has_damaged_rows: replica.has_damaged_rows,
         entries_behind: replica.lag,
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn expire(
     let command =
         Command::ExpireRuns(ExpireRuns { hub, status: status.into(), ended_before }).into_bytes();
     loop {
-        let oldest = read_local(partition, move |view| read::oldest_run(view, hub, status)).await;
+        let oldest = read_local(partition, move |view| read::oldest_run(view, hub, status)).await?;
         if oldest.is_none_or(|end| end >= ended_before) || !leads(partition) {
             return Ok(oldest);
         }

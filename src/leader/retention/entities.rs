@@ -114,7 +114,7 @@ impl Expiry<'_> {
                 let rows = read_local(self.partition, move |view| {
                     read::entities_changed_before(view, hub, since, after.as_ref(), ROWS)
                 })
-                .await;
+                .await?;
                 has_rows = rows.len() == ROWS;
                 scan.reached = rows.last().cloned().or(scan.reached);
                 let ids = rows.into_iter().map(|it| it.instance);
@@ -140,7 +140,7 @@ impl Expiry<'_> {
     async fn delete(&mut self, ids: Vec<String>, idle_since: i64) -> Result<Vec<String>, Error> {
         let (hub, partition) = (self.hub, self.partition);
         let (idle, mut needed) =
-            read_local(partition, move |view| idle_and_needed(view, hub, ids, idle_since)).await;
+            read_local(partition, move |view| idle_and_needed(view, hub, ids, idle_since)).await?;
         let proposals = idle.chunks(STEP).map(|ids| {
             let command = ExpireEntities { hub, instances: ids.to_vec(), idle_since };
             partition.propose_if_admitted(Command::ExpireEntities(command).into_bytes(), Deletion)

@@ -199,7 +199,7 @@ impl RetentionTask {
                 });
                 (nodes.collect::<Vec<_>>(), slice.reached)
             })
-            .await;
+            .await?;
             let needed = expired.iter().map(|node| self.parent_needs(hub, node, status));
             let needed = futures::future::join_all(needed).await;
             let mut targets = Vec::new();
@@ -229,7 +229,8 @@ impl RetentionTask {
         let list = ListFilter { from: Some(cut_off), before: None, ..list };
         let now = self.clock.now();
         let first =
-            read_local(partition, move |view| read::list(view, &list, None, 1).cursors.pop()).await;
+            read_local(partition, move |view| read::list(view, &list, None, 1).cursors.pop())
+                .await?;
         // The time is 0 if the instance has expired in the meantime.
         let next_end = first.map(|cursor| cursor.time).into_iter().chain(oldest_run).min();
         let due = next_end.map(|end| end.saturating_add(time).saturating_sub(now).max(0));
@@ -326,14 +327,19 @@ impl RetentionTask {
 }
 
 /// Reads the rows of a partition that this node leads, on a thread that may wait for the disk.
+///
+/// Fails if the replica has a damaged cold file. Sooner or later, a purge would need that file, and end the node.
 async fn read_local<T: Send + 'static>(
     partition: &Partition,
     read: impl FnOnce(&dyn View) -> T + Send + 'static,
-) -> T {
+) -> Result<T, Error> {
     let partition = partition.clone();
-    let reading = run_blocking(move || partition.read_stale(|rows| read(&EngineView(rows))));
+    let reading = run_blocking(move || match partition.cold_damage() {
+        Some(_) => None,
+        None => partition.try_read_stale(|rows| read(&EngineView(rows))),
+    });
     match reading.await {
-        Some(found) => found,
+        Some(found) => found.ok_or_else(|| Error::Unavailable("the rows cannot be read".into())),
         // The node is stopping.
         None => futures::future::pending().await,
     }

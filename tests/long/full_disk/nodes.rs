@@ -218,10 +218,11 @@ impl Nodes {
     pub(super) async fn wait_until_empty(&mut self) {
         self.wait_for_rows(100_000.0).await;
         for (id, disk) in (1..).zip(&self.disks) {
-            let is_small = async || match disk.used_bytes("data/sled") {
-                ..=SMALL_DATABASE => Ok(()),
-                bytes => Err(bytes),
-            };
+            let is_small =
+                async || match disk.used_bytes("data/sled") + disk.used_bytes("data/cold") {
+                    ..=SMALL_DATABASE => Ok(()),
+                    bytes => Err(bytes),
+                };
             until_time(RECOVERY_LIMIT, "the database is small", is_small).await;
             assert!(self.cluster.node_mut(id).terminate().await.success());
             self.cluster.restart(id).await;

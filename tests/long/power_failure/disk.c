@@ -5,11 +5,12 @@
 // POWER_ARMED   the library counts moments only while this file exists
 // POWER_MOMENT  "write N": after the Nth write into a database
 //               "reuse N": after the Nth write that begins to overwrite an old segment of a database
+//               "cold N": before the Nth `fsync` of a cold file, or of its folder
+//               "commit N": before the Nth `fsync` in the folder `sled`. With these, a move or a merge becomes current
 // POWER_LOSS    "all": all unsynced writes are lost
 //               "growth": each file gets its synced length, and keeps its overwritten blocks
 //               "pages": half of the unsynced pages are lost
-//
-// Names of files and folders are never lost. The simulation tests that.
+// POWER_NAMES   if it is set, unsynced names are lost too (names.h)
 
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -20,6 +21,8 @@
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
+
+#include "names.h"
 
 enum { PAGE = 4096, SLED_SEGMENT = 512 * 1024, POWER_FAILURE = 99 };
 
@@ -45,6 +48,20 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static struct file *files;
 static long writes, moments;
 
+__attribute__((constructor)) static void begin(void) {
+  if (getenv("POWER_NAMES")) remember_all_names(getenv("POWER_FOLDER"));
+}
+
+// Whether a descriptor belongs to the data folder. `path` gets its path.
+static int is_in_data_folder(int descriptor, char path[PATH_MAX]) {
+  char link[64];
+  snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
+  ssize_t length = readlink(link, path, PATH_MAX - 1);
+  path[length < 0 ? 0 : length] = 0;
+  const char *folder = getenv("POWER_FOLDER");
+  return strncmp(path, folder, strlen(folder)) == 0;
+}
+
 static off_t length_of(int descriptor) { return lseek(descriptor, 0, SEEK_END); }
 
 // Returns the record of a file in the data folder, or NULL for any other descriptor. The caller holds the lock.
@@ -54,10 +71,9 @@ static struct file *find(int descriptor) {
   for (struct file *file = files; file; file = file->next) {
     if (file->inode == status.st_ino) return file;
   }
-  char link[64], path[4096] = {0};
+  char link[64], path[PATH_MAX];
+  if (!is_in_data_folder(descriptor, path)) return NULL;
   snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
-  const char *folder = getenv("POWER_FOLDER");
-  if (readlink(link, path, sizeof path - 1) < 0 || strncmp(path, folder, strlen(folder)) != 0) return NULL;
   struct file *file = malloc(sizeof *file);
   int is_database = strcmp(strrchr(path, '/'), "/db") == 0;
   *file = (struct file){files, status.st_ino, open(link, O_RDWR), is_database, status.st_size, NULL};
@@ -84,7 +100,15 @@ static void fail(void) {
     int has_grown = file->newest && length_of(file->descriptor) > file->synced_length;
     if (has_grown && !keeps_half && ftruncate(file->descriptor, file->synced_length) != 0) abort();
   }
+  if (getenv("POWER_NAMES")) build_durable_folder(strcmp(loss, "all") == 0 ? 0 : (unsigned)writes);
   _exit(POWER_FAILURE);
+}
+
+// Counts an event, and lets the power fail if it is the chosen moment. The caller holds the lock.
+static void pass_moment(const char *kind) {
+  const char *moment = getenv("POWER_MOMENT");
+  if (strncmp(moment, kind, strlen(kind)) != 0 || access(getenv("POWER_ARMED"), F_OK) != 0) return;
+  if (++moments >= atol(moment + strlen(kind))) fail();
 }
 
 // A negative offset stands for the position of the descriptor.
@@ -103,9 +127,8 @@ static ssize_t record_and_write(int descriptor, const void *bytes, size_t length
   ssize_t written = offset < 0 ? syscall(SYS_write, descriptor, bytes, length)
                                : syscall(SYS_pwrite64, descriptor, bytes, length, offset);
   if (!file) return written;
-  const char *moment = getenv("POWER_MOMENT");
-  int counts = file->is_database && (is_reuse || strncmp(moment, "write", 5) == 0);
-  if (counts && access(getenv("POWER_ARMED"), F_OK) == 0 && ++moments >= atol(moment + 5)) fail();
+  if (file->is_database) pass_moment("write");
+  if (file->is_database && is_reuse) pass_moment("reuse");
   pthread_mutex_unlock(&lock);
   return written;
 }
@@ -113,6 +136,13 @@ static ssize_t record_and_write(int descriptor, const void *bytes, size_t length
 // A sync makes the writes durable that have ended before it began.
 static int sync_and_forget(long call, int descriptor) {
   pthread_mutex_lock(&lock);
+  char path[PATH_MAX];
+  if (is_in_data_folder(descriptor, path)) {
+    const char *name = path + strlen(getenv("POWER_FOLDER"));
+    if (call == SYS_fsync && strncmp(name, "/cold", 5) == 0) pass_moment("cold");
+    if (call == SYS_fsync && strncmp(name, "/sled", 5) == 0) pass_moment("commit");
+    if (getenv("POWER_NAMES")) remember_names(descriptor);
+  }
   struct file *file = find(descriptor);
   long durable = writes;
   off_t length = file ? length_of(file->descriptor) : 0;

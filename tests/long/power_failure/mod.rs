@@ -25,6 +25,23 @@ const FAILURES: [(&str, &str); 6] = [
     ("reuse", "growth"),
     ("write", "growth"),
 ];
+const COLD_FAILURES: [(&str, &str); 6] = [
+    ("commit", "all"),
+    ("commit", "pages"),
+    ("cold", "growth"),
+    ("write", "all"),
+    ("commit", "pages"),
+    ("commit", "all"),
+];
+
+/// What happens to one data folder.
+#[derive(Clone, Copy, Default)]
+struct Scenario<'a> {
+    /// The end of all ids.
+    suffix: &'a str,
+    /// Whether rows move to cold files. The failures then also lose unsynced names.
+    has_cold_rows: bool,
+}
 
 fn folders(default: u64) -> u64 {
     std::env::var("DURAHUB_POWER_FOLDERS").map_or(default, |text| text.parse().unwrap())
@@ -69,10 +86,12 @@ async fn run_instances(client: Client, prefix: String, suffix: String) -> Vec<St
 async fn load_until_the_power_fails(
     server: &mut TestServer,
     round: usize,
-    suffix: &str,
+    Scenario { suffix, has_cold_rows }: Scenario<'_>,
 ) -> Vec<String> {
     let _worker = program().run(&server.client(), WorkerOptions::default());
-    let clients = (0..INPUT_BYTES.len()).map(|number| {
+    // With all large inputs, a single move would need a thousand small files.
+    let clients = if has_cold_rows { 4 } else { INPUT_BYTES.len() };
+    let clients = (0..clients).map(|number| {
         run_instances(server.client(), format!("{number}-{round}"), suffix.to_owned())
     });
     let clients: tokio::task::JoinSet<_> = clients.collect();
@@ -80,15 +99,30 @@ async fn load_until_the_power_fails(
     clients.join_all().await.concat()
 }
 
-/// All ids end with `suffix`.
-async fn check_folder(library: &Path, random: &mut fastrand::Rng, suffix: &str) -> TestServer {
+/// Replaces the data folder by the one that `names.h` has built.
+fn lose_unsynced_names(data: &Path, names: &Path) {
+    std::fs::remove_dir_all(data).unwrap();
+    std::fs::rename(names.join("data"), data).unwrap();
+    std::fs::remove_dir_all(names).unwrap();
+}
+
+async fn check_folder(library: &Path, seed: u64, scenario: Scenario<'_>) -> TestServer {
+    let (has_cold_rows, mut random) = (scenario.has_cold_rows, fastrand::Rng::with_seed(seed));
     let args = vec!["--partitions=2".to_owned(), "--max-instance-id-length=1000".to_owned()];
-    let plain = ServerOptions { args, ..Default::default() };
+    let mut plain = ServerOptions { args, ..Default::default() };
+    if has_cold_rows {
+        plain.use_cold_rows(if seed.is_multiple_of(2) { 1 << 20 } else { 16 << 10 });
+    }
     let mut server = TestServer::start_with(plain.clone()).await;
     let (data, mut acknowledged) = (server.data_dir(), Vec::new());
-    let armed = data.with_file_name("armed");
-    for (round, (moment, loss)) in FAILURES.into_iter().enumerate() {
-        let count = if moment == "reuse" { random.u32(1..12) } else { random.u32(1..80) };
+    let (armed, names) = (data.with_file_name("armed"), data.with_file_name("names"));
+    let failures = if has_cold_rows { COLD_FAILURES } else { FAILURES };
+    for (round, (moment, loss)) in failures.into_iter().enumerate() {
+        let count = match moment {
+            "reuse" => random.u32(1..12),
+            "commit" => random.u32(5..40),
+            _ => random.u32(1..80),
+        };
         let env = [
             ("LD_PRELOAD", library.display().to_string()),
             ("POWER_FOLDER", data.display().to_string()),
@@ -96,8 +130,13 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng, suffix: &str) 
             ("POWER_MOMENT", format!("{moment} {count}")),
             ("POWER_LOSS", loss.to_owned()),
         ];
-        let env = env.map(|(name, value)| (name.to_owned(), value)).into();
-        server.set_options(ServerOptions { env, ..plain.clone() });
+        let mut options = plain.clone();
+        options.env.extend(env.map(|(name, value)| (name.to_owned(), value)));
+        if has_cold_rows {
+            std::fs::create_dir(&names).unwrap();
+            options.env.push(("POWER_NAMES".to_owned(), names.display().to_string()));
+        }
+        server.set_options(options);
         server.restart().await;
         // The power also fails during compactions.
         let mut compact = tokio::process::Command::new(harness::binary());
@@ -108,8 +147,11 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng, suffix: &str) 
             harness::wait::until("a compaction begins", copy).await;
         }
         std::fs::write(&armed, "").unwrap();
-        acknowledged.extend(load_until_the_power_fails(&mut server, round, suffix).await);
+        acknowledged.extend(load_until_the_power_fails(&mut server, round, scenario).await);
         std::fs::remove_file(&armed).unwrap();
+        if has_cold_rows {
+            lose_unsynced_names(&data, &names);
+        }
     }
     server.set_options(plain);
     server.restart().await;
@@ -128,7 +170,7 @@ async fn check_folder(library: &Path, random: &mut fastrand::Rng, suffix: &str) 
 async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
     let library = crate::preload::compile("power_failure/disk.c");
     for seed in 0..folders(6) {
-        check_folder(&library, &mut fastrand::Rng::with_seed(seed), "").await;
+        check_folder(&library, seed, Scenario::default()).await;
     }
 }
 
@@ -138,10 +180,21 @@ async fn instances_with_long_ids_survive_each_power_failure() {
     let library = crate::preload::compile("power_failure/disk.c");
     let (suffix, mut blobs) = ("注".repeat(250), 0);
     for seed in 0..folders(2) {
-        let server = check_folder(&library, &mut fastrand::Rng::with_seed(seed), &suffix).await;
+        let scenario = Scenario { suffix: &suffix, ..Scenario::default() };
+        let server = check_folder(&library, seed, scenario).await;
         let shards = server.data_dir().join("sled").read_dir().unwrap();
         let files = shards.filter_map(|shard| shard.unwrap().path().join("blobs").read_dir().ok());
         blobs += files.flatten().count();
     }
     assert!(blobs > 0, "no page was large enough");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cold_rows_survive_the_loss_of_unsynced_names() {
+    let library = crate::preload::compile("power_failure/disk.c");
+    for seed in 0..folders(1) {
+        let scenario = Scenario { has_cold_rows: true, ..Scenario::default() };
+        let server = check_folder(&library, seed, scenario).await;
+        assert!(server.metric("durahub_store_cold_bytes").await > 0.0, "no row has moved");
+    }
 }

@@ -312,7 +312,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "cluster",
         paths: &["cluster/"],
-        forbidden: &["durahub", "durahub_proto", "openraft", "sled"],
+        forbidden: &["durahub", "durahub_proto", "openraft", "sled", "lsm_tree"],
         except: &["durahub_proto::peer"],
         ..DEFAULT
     },
@@ -334,7 +334,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "host",
             "metrics",
         ]),
-        forbidden: &["durahub", "durahub_proto", "sled"],
+        forbidden: &["durahub", "durahub_proto", "sled", "lsm_tree"],
         except: &["durahub_proto::peer"],
         ..DEFAULT
     },

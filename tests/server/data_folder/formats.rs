@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A name that begins with `backup` stores a backup instead of the data folder. One that begins with `continuous` stores the
-//! location of a continuous backup, whose restore applies all commands again and compares the state hashes. Let
-//! `use_operator_commands` use the new commands of the release first. Never replace a file.
+//! location of a continuous backup, whose restore applies all commands again and compares the state hashes. A name
+//! that ends with `cold` has cold rows. Let `use_operator_commands` use the new commands of the release first. Never replace a file.
 
 use std::path::Path;
 use std::process::Command;
@@ -210,6 +210,18 @@ async fn wait_for_moment(server: &TestServer, folder: &Path) {
     .await;
 }
 
+/// Moves all rows to cold files. Then leaves a tombstone in the log for a cold instance, which must stay purged.
+async fn make_dead_cold_rows(server: &TestServer) {
+    let durahub = |words: &[&str]| {
+        let endpoint = format!("--endpoint={}", server.addresses.grpc);
+        run(Command::new(server.command().get_program()).args(words).arg(endpoint));
+    };
+    server.client().start("purged", "Later", "").await;
+    server.client().terminate("purged", "").await;
+    durahub(&["cluster", "compact"]);
+    durahub(&["instance", "purge", "purged"]);
+}
+
 /// Everything that a client can read, as encoded messages, one per line.
 async fn read_everything(server: &TestServer) -> Vec<(String, Vec<u8>)> {
     let mut lines = Vec::new();
@@ -260,12 +272,19 @@ async fn write_files() {
         let location = format!("--backup-to={}", folder.join("backups").display());
         server.options_mut().args.extend([location, "--backup-continuous=1s".into()]);
     }
+    let has_cold_rows = name.ends_with("cold");
+    if has_cold_rows {
+        server.options_mut().use_cold_rows(4 << 10);
+    }
     server.restart().await;
     if is_continuous {
         server.wait_for_log("stored a scheduled backup").await;
         use_operator_commands(&server).await;
     }
     for set in SETS {
+        if has_cold_rows && set == "logged" {
+            make_dead_cold_rows(&server).await;
+        }
         server.terminate().await;
         server.restart().await;
         for hub in HUBS {
@@ -379,6 +398,12 @@ async fn folder_of_format_5_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn folder_of_format_6_opens_whole() {
     assert_opens_whole("format-6-288e626b").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_with_cold_rows_opens_whole() {
+    let server = assert_opens_whole("format-8-cold").await;
+    assert!(server.metric("durahub_store_cold_bytes").await > 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

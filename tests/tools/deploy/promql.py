@@ -136,6 +136,14 @@ def alert_fires_before_the_data_outgrows_the_memory():
     alerts.expect(rules, [alerts.node("engine", 0), memory], {60: [], 70: [("DurahubDataOutgrowsMemory", "engine")]})
 
 
+def alert_for_damaged_rows_outlasts_their_repair():
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    labels = '{namespace="work", job="engine", instance="engine-0"}'
+    damaged = [{"series": f"durahub_store_damaged_partitions{labels}", "values": "0x9 1 0x170"}]
+    fired = [("DurahubRowsDamaged", "engine")]
+    alerts.expect(rules, [alerts.node("engine", 0), damaged], {9: [], 10: fired, 60: fired, 75: []})
+
+
 def alert_fires_for_an_outage_and_not_for_retries():
     rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
     series = []
@@ -195,6 +203,7 @@ samples()
 scaler()
 alerts_fire_for_nodes_that_are_gone()
 alert_fires_before_the_data_outgrows_the_memory()
+alert_for_damaged_rows_outlasts_their_repair()
 alert_fires_for_an_outage_and_not_for_retries()
 alert_fires_for_one_activity_that_keeps_failing()
 alert_fires_for_a_gap_of_a_schedule_and_outlasts_a_new_leader()

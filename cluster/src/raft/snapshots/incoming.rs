@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use crate::machine::GroupId;
 use crate::store::KeyValueEngine;
-use crate::store::space::{DiskSpace, RowTotals};
+use crate::store::space::{DiskSpace, RowTotals, SnapshotRows};
+use crate::store::state::packing::add_stored_size;
 use crate::store::state::snapshot::{SnapshotBody, SnapshotReader};
 use crate::store::state::snapshot_file::{BLOCK_BYTES, MAGIC, compress_block};
-use crate::store::state::stored::stored_size;
 
 /// A snapshot waits this long for its turn. Each new attempt costs the leader a connection and some megabytes.
 const TURN_WAIT: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ pub(crate) struct SnapshotAdmission {
 struct Refused {
     time: Instant,
     file_bytes: u64,
-    rows: RowTotals,
+    rows: SnapshotRows,
 }
 
 impl SnapshotAdmission {
@@ -151,7 +151,7 @@ impl IncomingSnapshot {
         {
             admission.refused.lock().remove(&self.group);
             admission.must_compress.lock().remove(&self.group);
-            space.set_snapshot(copy.bytes, rows);
+            space.set_snapshot(copy.bytes, rows.hot);
             return Ok(());
         }
         if !self.is_compressed {
@@ -176,14 +176,17 @@ impl Drop for IncomingSnapshot {
     }
 }
 
-/// Checks a snapshot, and returns the size that its rows will have in the database.
+/// Checks a snapshot, and returns the size that its rows will have on the disk.
 pub(super) fn measure_rows(
     engine: &dyn KeyValueEngine,
     snapshot: impl Read,
-) -> io::Result<RowTotals> {
+) -> io::Result<SnapshotRows> {
     let mut reader = SnapshotReader::new(snapshot)?;
-    let rows = std::iter::from_fn(|| reader.next_row().transpose());
-    rows.map(|row| row.map(|(key, value)| stored_size(engine, &key, &value))).sum()
+    let mut rows = SnapshotRows::default();
+    while let Some((key, value)) = reader.next_row()? {
+        add_stored_size(engine, &key, &value, &mut rows);
+    }
+    Ok(rows)
 }
 
 /// Writes everything that is read from `source` to a file.

@@ -187,7 +187,7 @@ impl SnapshotStore {
                     "an interrupted installation of a snapshot needs {missing} MiB more disk space"
                 )));
             }
-            space.set_snapshot(0, totals);
+            space.set_snapshot(0, totals.hot);
         }
         let applied = codec::decode("applied record", &snapshot::header(&body)?.applied)?;
         self.load_rows(rows, &applied, &body).await?;
@@ -196,7 +196,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads all stored rows and compares them with their checksum.
+    /// Compares the stored rows with their checksum.
     pub(crate) async fn verify_rows(&self, rows: &Arc<StateRows>) -> io::Result<()> {
         let (rows, has_checksum) = (Arc::clone(rows), self.flusher.log_ends().has_file());
         let verify = spawn_blocking(move || rows.verify(has_checksum));

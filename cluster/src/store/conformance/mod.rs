@@ -1,11 +1,12 @@
-//! Tests that run with the engine on disk and with the engine in memory. They cover the engines, the Raft log,
+//! Tests that run with the engine on disk and with the engine in memory, and some also with cold rows. They cover the engines, the Raft log,
 //! the state rows and the snapshots.
 
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::disk::DiskEngine;
+use self::moving::MovingEngine;
+use super::disk::{DiskEngine, LOG_FOLDER};
 use super::log::GroupLog;
 use super::log::flusher::Flusher;
 use super::memory::MemoryEngine;
@@ -34,6 +35,11 @@ impl TestEngine {
         Self::in_folder(dir)
     }
 
+    fn cold() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self { engine: Arc::new(MovingEngine::open(dir.path())), dir: Some(dir) }
+    }
+
     fn in_folder(dir: tempfile::TempDir) -> Self {
         let engine = Arc::new(DiskEngine::for_test(dir.path()));
         Self { engine, dir: Some(dir) }
@@ -43,8 +49,10 @@ impl TestEngine {
     fn reopen(self) -> Self {
         let Some(dir) = self.dir else { return self };
         self.engine.close();
-        let engine = Arc::new(DiskEngine::for_test(dir.path()));
-        Self { engine, dir: Some(dir) }
+        match dir.path().join(LOG_FOLDER).exists() {
+            true => Self::in_folder(dir),
+            false => Self { engine: Arc::new(MovingEngine::open(dir.path())), dir: Some(dir) },
+        }
     }
 
     /// Sets the free bytes that background work must leave.
@@ -80,6 +88,7 @@ fn fault() -> FaultHook {
 }
 
 mod log;
+mod moving;
 mod rows;
 mod torn;
 
@@ -115,6 +124,23 @@ on_both_engines! {
     dump_shows_one_moment
     snapshot_restores_all_rows
     changed_snapshot_is_refused
+}
+
+macro_rules! with_cold_rows {
+    ($($name:ident)*) => {
+        mod cold { $(#[test] fn $name() { super::$name(super::TestEngine::cold()); })* }
+    };
+}
+
+with_cold_rows! {
+    rows_of_any_size_are_read_back
+    row_with_the_longest_key_can_have_chunks
+    buffered_rows_hide_stored_rows
+    random_reads_and_writes_match_a_map
+    shrunken_row_leaves_no_chunks
+    damaged_rows_are_found
+    rows_of_older_versions_get_a_checksum
+    snapshot_restores_all_rows
 }
 
 fn put(key: &[u8], value: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {

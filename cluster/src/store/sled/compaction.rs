@@ -3,9 +3,12 @@
 //! The rows are copied in key order. Keys that are written during the copy are recorded, and copied again in several
 //! rounds. When few recorded keys are left, writes are blocked until the last keys are copied and the new database
 //! replaces the old one. A crash before this moment loses only the copy, because the old database is still current.
+//!
+//! The rows of some tables go to [cold files](crate::store::cold) instead. These become current together with the new database.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,6 +22,7 @@ use super::table::Table;
 use super::tree::Row;
 use super::usage::copy_bytes;
 use super::{Shard, SledEngine, close_if_unused};
+use crate::store::cold::{MakeRoom, Move};
 use crate::store::space::RowTotals;
 use crate::store::{KeySpace, closed};
 
@@ -48,12 +52,23 @@ pub(super) struct CopyOptions {
 /// The write lock of a shard. No row can change while it is held.
 type BlockedShard<'a> = RwLockWriteGuard<'a, Option<Arc<Database>>>;
 
+/// The cold side of a copy, for each group of the shard.
+type Moves<'a> = BTreeMap<KeySpace, Move<'a>>;
+
+/// A complete copy that is not current yet.
+pub(super) struct ShardCopy<'a> {
+    pub(super) database: Database,
+    current: BlockedShard<'a>,
+    moves: Moves<'a>,
+}
+
 /// A running copy.
 struct Compaction<'a, 'b> {
     engine: &'a SledEngine,
     shard: &'a Shard,
     old: &'b Database,
     new: &'b Database,
+    moves: Moves<'a>,
     options: CopyOptions,
     /// Size of the new database at the last check.
     bytes: u64,
@@ -73,14 +88,17 @@ impl SledEngine {
         options: CopyOptions,
     ) -> io::Result<io::Result<()>> {
         let shard = &self.shards[number];
-        let copied = self.copy_shard(folders, number, options);
+        let make_room = |bytes| self.make_room_for_copy(bytes);
+        let copied = self.copy_shard(folders, number, options, &make_room);
         *shard.changed.lock() = None;
         let result = match copied {
-            Ok((new, mut current)) => {
+            Ok(ShardCopy { database, mut current, moves }) => {
                 // If the switch fails, it is unknown which database is current. So the shard has none until then.
                 let old = current.take();
+                moves.values().for_each(Move::keep_files);
                 folders.finish(number)?;
-                *current = Some(Arc::new(new));
+                moves.into_values().for_each(|it| it.publish(folders.current(number)));
+                *current = Some(Arc::new(database));
                 drop(current);
                 close_if_unused(old);
                 Ok(())
@@ -93,24 +111,44 @@ impl SledEngine {
         Ok(result)
     }
 
-    /// Returns a complete copy of a shard, which is not current yet.
-    pub(super) fn copy_shard(
-        &self,
+    /// Takes the growth of a copy from the reserve. So the free disk space, which decides about new work, stays.
+    pub(super) fn make_room_for_copy(&self, bytes: u64) -> io::Result<()> {
+        if self.is_stopping.load(Ordering::Acquire) {
+            return Err(closed());
+        }
+        self.reserve.lend(bytes)
+    }
+
+    pub(super) fn copy_shard<'a>(
+        &'a self,
         folders: &Folders,
         number: usize,
         options: CopyOptions,
-    ) -> io::Result<(Database, BlockedShard<'_>)> {
+        make_room: MakeRoom<'a>,
+    ) -> io::Result<ShardCopy<'a>> {
         let shard = &self.shards[number];
         self.reserve.lend(0)?;
-        let new = shard.open_database(&folders.begin(number)?)?;
+        let folder = folders.begin(number)?;
+        let new = shard.open_database(&folder)?;
+        let begin_move =
+            |space: &KeySpace| Some((*space, self.cold.group(*space)?.begin_move(make_room)));
+        let moves = shard.spaces.iter().filter_map(begin_move).collect();
         *shard.changed.lock() = Some(BTreeSet::new());
         // Writes that began earlier may not be recorded. The write lock waits until they have ended.
         let old = shard.database.write().clone().ok_or_else(closed)?;
         let copied = RowTotals::default();
-        let compaction =
-            Compaction { engine: self, shard, old: &old, new: &new, options, bytes: 0, copied };
-        match compaction.run() {
-            Ok(current) => Ok((new, current)),
+        let compaction = Compaction {
+            engine: self,
+            shard,
+            old: &old,
+            new: &new,
+            moves,
+            options,
+            bytes: 0,
+            copied,
+        };
+        match compaction.run(&folder) {
+            Ok((current, moves)) => Ok(ShardCopy { database: new, current, moves }),
             Err(error) => {
                 new.close();
                 Err(error)
@@ -120,12 +158,14 @@ impl SledEngine {
 }
 
 impl<'a> Compaction<'a, '_> {
-    fn run(mut self) -> io::Result<BlockedShard<'a>> {
+    /// `folder` is the folder of the new database.
+    fn run(mut self, folder: &Path) -> io::Result<(BlockedShard<'a>, Moves<'a>)> {
         for space in &self.shard.spaces {
             if Some(*space) != self.options.dropped {
                 self.copy_all(*space)?;
             }
         }
+        self.moves.values_mut().try_for_each(|it| it.store(folder))?;
         let mut rounds = 0;
         while self.copy_changed()? > FINAL_KEYS {
             rounds += 1;
@@ -135,7 +175,7 @@ impl<'a> Compaction<'a, '_> {
         }
         let current = self.shard.database.write();
         self.copy_changed()?;
-        Ok(current)
+        Ok((current, self.moves))
     }
 
     fn copy_all(&mut self, space: KeySpace) -> io::Result<()> {
@@ -147,6 +187,7 @@ impl<'a> Compaction<'a, '_> {
                 from.rows(&start, None).take(ROWS_PER_STEP).collect::<Result<_, _>>()?;
             let Some((last, _)) = rows.last() else { return Ok(()) };
             start = [&last[..], &[0]].concat();
+            let rows = self.move_rows(space, rows)?;
             self.append(to, rows)?;
             self.check_space()?;
             if self.shard.changed.lock().as_ref().map_or(0, BTreeSet::len) > CHANGED_KEYS_LIMIT {
@@ -156,6 +197,18 @@ impl<'a> Compaction<'a, '_> {
                 std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
             }
         }
+    }
+
+    /// Returns the rows that stay in the database.
+    fn move_rows(&mut self, space: KeySpace, rows: Vec<Row>) -> io::Result<Vec<Row>> {
+        let Some(moving) = self.moves.get_mut(&space) else { return Ok(rows) };
+        let mut hot = Vec::new();
+        for (key, value) in rows {
+            if !moving.take(&key, &value)? {
+                hot.push((key, value));
+            }
+        }
+        Ok(hot)
     }
 
     /// sled writes a page again at each split, so a copy can have almost three times the size of its rows. The reserve has
@@ -179,23 +232,23 @@ impl<'a> Compaction<'a, '_> {
             if count % ROWS_PER_STEP == 0 {
                 self.check_space()?;
             }
-            self.new.table(*space)?.set(key, self.old.table(*space)?.get(key)?)?;
+            let mut value = self.old.table(*space)?.get(key)?;
+            if let Some(moving) = self.moves.get(space) {
+                value = moving.changed_value(key, value);
+            }
+            self.new.table(*space)?.set(key, value)?;
         }
         self.new.count_write();
         self.new.sync()?;
         Ok(changed.len())
     }
 
-    /// Takes the growth of the copy from the reserve. So the free disk space, which decides about new work, stays.
     fn check_space(&mut self) -> io::Result<()> {
-        if self.engine.is_stopping.load(Ordering::Acquire) {
-            return Err(closed());
-        }
         let before = std::mem::replace(&mut self.bytes, self.new.size());
         if self.bytes > self.options.max_bytes {
             let text = "the copy is larger than the original";
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }
-        self.engine.reserve.lend(self.bytes.saturating_sub(before))
+        self.engine.make_room_for_copy(self.bytes.saturating_sub(before))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! shard-3.7/   generation 7 of shard 3. Each compaction creates the next generation
+//!              The manifests of its cold rows lie beside the files of sled
 //! 2/           the shared database of format 3 and older. It has the rows of all shards without a folder
 //! current      the number of the shared database
 //! ```
@@ -121,6 +122,11 @@ impl Folders {
         let is_used = self.shards == 0 || self.generations.len() < self.shards;
         let number = self.shared?;
         is_used.then(|| self.path.join(number.to_string()))
+    }
+
+    /// Folder of the database that has the rows of a shard.
+    pub(super) fn current(&self, shard: usize) -> PathBuf {
+        self.own(shard).or_else(|| self.shared()).unwrap_or_else(|| self.folder(shard, 1))
     }
 
     /// Creates the folder for the next generation of a shard. A start deletes it, until [`Folders::finish`] is called.

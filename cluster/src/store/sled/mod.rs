@@ -12,9 +12,11 @@
 //! - [`folders`]: the folders of the databases, and which of them are current;
 //! - [`usage`]: decides when a shard is compacted;
 //! - [`compaction`]: copies the rows of a shard into a new database;
+//! - [`cold_space`]: runs the merges of the cold files;
 //! - [`space`]: keeps the disk from filling up.
 
 mod blobs;
+mod cold_space;
 mod compaction;
 mod database;
 pub(crate) mod folders;
@@ -40,13 +42,17 @@ use self::database::{Database, Sharing};
 use self::folders::{Folders, shard_count, shard_of};
 pub(crate) use self::folders::{LOG_ENDS, STARTS, missing_file};
 use self::space::SpaceState;
+use self::table::Table;
+use super::cold::{COLD_FOLDER, ColdTier};
+use super::disk::{DATABASE_FOLDER, DatabaseOptions};
 use super::reserve::Reserve;
 use super::space::DiskSpace;
-use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed};
+use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed, keys};
 
 /// A [`KeyValueEngine`] that stores its rows in sled.
 pub(crate) struct SledEngine {
     shards: Vec<Shard>,
+    cold: ColdTier,
     /// A compaction holds this lock.
     folders: Mutex<Folders>,
     reserve: Reserve,
@@ -65,14 +71,12 @@ struct Shard {
 }
 
 impl SledEngine {
-    /// Opens or creates the databases in the folder `path`, for the groups `0..groups`.
-    pub(crate) fn open(
-        path: &Path,
-        groups: u32,
-        cache_bytes: u64,
-        reserve: Reserve,
-    ) -> io::Result<Self> {
-        let folders = Folders::open(path, groups)?;
+    /// Opens or creates the databases in a data folder.
+    pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let (groups, cold_folder) = (options.groups, data.join(COLD_FOLDER));
+        let folders = Folders::open(&data.join(DATABASE_FOLDER), groups)?;
+        let has_cold_rows = !options.cold.tables.is_empty() || cold_folder.exists();
+        let cache_bytes = options.cache_bytes / if has_cold_rows { 2 } else { 1 };
         let spaces = || std::iter::once(KeySpace::Log).chain((0..groups).map(KeySpace::State));
         let open_shared =
             |folder| Database::open(folder, spaces(), cache_bytes, Sharing::AllShards);
@@ -103,11 +107,14 @@ impl SledEngine {
             let opened = threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked));
             std::iter::once(Ok(first)).chain(opened).collect::<io::Result<Vec<_>>>()
         })?;
+        let databases = (1..groups).map(|group| folders.current(shard_of(group))).collect();
+        let cold = ColdTier::open(&cold_folder, databases, options.cold, options.cache_bytes / 2)?;
         folders.remove_unused()?;
         Ok(Self {
             shards,
+            cold,
             folders: Mutex::new(folders),
-            reserve,
+            reserve: Reserve::new(data),
             space: SpaceState::new(groups),
             is_stopping: AtomicBool::new(false),
         })
@@ -142,7 +149,10 @@ impl KeyValueEngine for SledEngine {
     fn get(&self, space: KeySpace, key: &[u8]) -> io::Result<Option<Bytes>> {
         self.shard(space)?.with_database(|database| {
             let value = database.table(space)?.get(key)?;
-            Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+            match self.cold.group(space) {
+                Some(cold) => cold.rows().get_under(key, value.as_deref()),
+                None => Ok(value.map(|value| Bytes::copy_from_slice(&value))),
+            }
         })
     }
 
@@ -157,21 +167,32 @@ impl KeyValueEngine for SledEngine {
             return Ok(());
         }
         // The function `visit` may read from the engine, so the lock is released before the scan.
-        let table = self.shard(space)?.with_database(|database| database.table(space).cloned())?;
-        for row in table.rows(from, Some(to)) {
-            let (key, value) = row?;
-            if visit(&key, &value)?.is_break() {
-                break;
-            }
+        let (table, scan) = self.shard(space)?.with_database(|database| {
+            let scan = self.cold.group(space).and_then(|cold| cold.begin_scan(from, to));
+            Ok((Arc::clone(database.table(space)?), scan))
+        })?;
+        let Some(mut scan) = scan else { return scan_table(&table, from, to, visit) };
+        let mut next = Some(from.to_vec());
+        while let Some(from) = next {
+            next = scan.visit_from(&from, table.rows(&from, Some(to)), visit)?;
         }
         Ok(())
     }
 
-    fn write(&self, space: KeySpace, batch: WriteBatch) -> io::Result<()> {
+    fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
+        let table = self.shard(space)?.with_database(|database| database.table(space).cloned())?;
+        scan_table(&table, &[], keys::STATE_END, visit)
+    }
+
+    fn write(&self, space: KeySpace, mut batch: WriteBatch) -> io::Result<()> {
         check_limits(&batch)?;
         let shard = self.shard(space)?;
         shard.with_database(|database| {
-            database.table(space)?.write(&batch)?;
+            let table = database.table(space)?;
+            match self.cold.group(space) {
+                Some(cold) => cold.write_above(&mut batch, |batch| table.write(batch))?,
+                None => table.write(&batch)?,
+            }
             database.count_write();
             free_replaced_pages(batch.len());
             // The keys are recorded after the write. So when a running compaction copies a recorded key, it reads the
@@ -195,6 +216,10 @@ impl KeyValueEngine for SledEngine {
         Some(self)
     }
 
+    fn cold_tier(&self) -> Option<&ColdTier> {
+        Some(&self.cold)
+    }
+
     fn is_volatile(&self) -> bool {
         false
     }
@@ -203,8 +228,19 @@ impl KeyValueEngine for SledEngine {
         self.is_stopping.store(true, Ordering::Release);
         // A running compaction holds this lock, and ends soon.
         let _folders = self.folders.lock();
+        self.cold.close();
         self.shards.iter().for_each(|shard| close_if_unused(shard.database.write().take()));
     }
+}
+
+fn scan_table(table: &Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
+    for row in table.rows(from, Some(to)) {
+        let (key, value) = row?;
+        if visit(&key, &value)?.is_break() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Closes the database of a shard, unless other shards use it.

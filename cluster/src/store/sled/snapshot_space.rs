@@ -12,7 +12,7 @@ use super::database::Sharing;
 use super::folders::shard_of;
 use super::space::rows_of;
 use super::usage::{SizeHistory, Usage, copy_bytes};
-use crate::store::space::{RowTotals, SnapshotSpace};
+use crate::store::space::{RowTotals, SnapshotRows, SnapshotSpace};
 use crate::store::{KeySpace, KeyValueEngine as _, keys};
 
 impl SledEngine {
@@ -26,22 +26,15 @@ impl SledEngine {
         is_empty
     }
 
-    /// The rows in the shard of a group, if this group had `rows`.
+    /// The hot rows in the shard of a group, if this group had `rows`.
     fn shard_rows_with(&self, group: u32, rows: RowTotals) -> RowTotals {
-        let mut groups = self.space.rows.lock().0.clone();
+        let mut groups = self.hot_rows();
         groups[group as usize] = rows;
         rows_of(shard_of(group), &groups)
     }
-}
 
-impl SnapshotSpace for SledEngine {
-    fn snapshot_budget(&self) -> u64 {
-        // If the disk cannot be measured, the write finds out whether it works.
-        let Ok(disk) = self.reserve.disk() else { return u64::MAX };
-        (disk.free + self.reserve.bytes()).saturating_sub(disk.margin())
-    }
-
-    fn replacement_bytes(&self, group: u32, rows: RowTotals) -> u64 {
+    /// The largest growth of the database while `rows` replace the hot rows of a group.
+    fn database_growth(&self, group: u32, rows: RowTotals) -> u64 {
         let Some(shard) = self.usage(shard_of(group), Sharing::OneShard) else {
             // A shared database returns no space.
             return copy_bytes(rows);
@@ -53,6 +46,21 @@ impl SnapshotSpace for SledEngine {
         // The rows of the other groups in the shard are copied first.
         let others = Usage { rows: self.shard_rows_with(group, RowTotals::default()), ..shard };
         growth.max(others.needed_bytes())
+    }
+}
+
+impl SnapshotSpace for SledEngine {
+    fn snapshot_budget(&self) -> u64 {
+        // If the disk cannot be measured, the write finds out whether it works.
+        let Ok(disk) = self.reserve.disk() else { return u64::MAX };
+        (disk.free + self.reserve.bytes()).saturating_sub(disk.margin())
+    }
+
+    fn replacement_bytes(&self, group: u32, rows: SnapshotRows) -> u64 {
+        // The old files are deleted first. The quarter is for the indexes of rows that do not compress, and for the merges.
+        let cold_bytes = rows.cold_bytes + rows.cold_bytes / 4;
+        self.database_growth(group, rows.hot)
+            + cold_bytes.saturating_sub(self.cold_file_bytes(group))
     }
 
     fn lend(&self, bytes: u64) {

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::SledEngine;
+use super::cold_space::Merged;
 use super::compaction::CopyOptions;
 use super::database::Sharing;
 use super::folders::{Folders, shard_count, shard_of};
 use super::usage::{SizeHistory, Usage, split_bytes};
 use crate::store::closed;
+use crate::store::cold::ColdGroup;
 use crate::store::reserve::Disk;
 use crate::store::space::{
     DiskSpace, RowTotals, SnapshotSpace as _, StoreSizes, Urgency, WriteSlot,
@@ -107,8 +109,14 @@ impl SledEngine {
     pub(super) fn usage(&self, shard: usize, sharing: Sharing) -> Option<Usage> {
         let size = self.shards[shard].with_database(|it| Ok((it.sharing, it.size())));
         let (_, file_bytes) = size.ok().filter(|(found, _)| *found == sharing)?;
+        let move_bytes = self.move_bytes_of(shard);
         let (groups, histories) = &*self.space.rows.lock();
-        Some(Usage { file_bytes, rows: rows_of(shard, groups), history: histories[shard] })
+        Some(Usage {
+            file_bytes,
+            rows: rows_of(shard, groups),
+            history: histories[shard],
+            move_bytes,
+        })
     }
 
     fn shared_bytes(&self) -> Option<u64> {
@@ -150,6 +158,35 @@ impl SledEngine {
         usages.into_iter().max_by_key(|(_, usage)| usage.gain()).map(|(shard, _)| shard)
     }
 
+    /// Compacts the shard that frees the most space, or splits the shared database.
+    fn compact_database(&self, urgency: Urgency, disk: Disk) -> io::Result<bool> {
+        let is_short = matches!(urgency, Urgency::Short | Urgency::Full);
+        let has_failed = (0..self.shards.len()).any(|shard| self.space.has_just_failed(shard));
+        match self.best_shard(urgency, disk) {
+            Some(shard) => {
+                self.compact_own(&mut self.folders.lock(), shard, !is_short).map(|()| true)
+            }
+            None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
+                *self.space.smallest_split.lock() = None;
+                // An older version would not find the changes of a frozen table.
+                let may_freeze = self.space.may_split.load(Ordering::Acquire);
+                if is_short && may_freeze && self.has_shared_database() {
+                    self.freeze()?;
+                }
+                Ok(false)
+            }
+            None => {
+                let (needed, available) = self.split_space(disk);
+                let may_purge = Some(disk.free) >= self.deletion_floor(disk);
+                match may_purge && self.space.should_delay_split(needed, available, Instant::now())
+                {
+                    true => Ok(false),
+                    false => self.split(&mut self.folders.lock(), !is_short),
+                }
+            }
+        }
+    }
+
     /// Compacts a shard with its own database.
     fn compact_own(&self, folders: &mut Folders, shard: usize, is_slow: bool) -> io::Result<()> {
         let Some(before) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
@@ -167,6 +204,14 @@ impl SledEngine {
             false => self.space.rows.lock().1[shard] = Usage { rows, ..after }.new_history(),
         }
         match compacted {
+            // A busy node moves rows every few seconds.
+            Ok(()) if before.move_bytes.is_some() => tracing::debug!(
+                shard,
+                before_bytes = before.file_bytes,
+                after_bytes = after.file_bytes,
+                took = ?started.elapsed(),
+                "moved rows to cold files"
+            ),
             Ok(()) => tracing::info!(
                 shard,
                 before_bytes = before.file_bytes,
@@ -245,7 +290,10 @@ impl SledEngine {
         if self.writable_bytes(disk) >= disk.margin() {
             return false;
         }
-        if self.folders.is_locked() || self.best_shard(Urgency::Full, disk).is_some() {
+        if self.folders.is_locked()
+            || self.best_shard(Urgency::Full, disk).is_some()
+            || self.can_merge_free_space()
+        {
             return true;
         }
         if floor.is_some() {
@@ -271,12 +319,16 @@ impl DiskSpace for SledEngine {
     fn sizes(&self) -> StoreSizes {
         let own: u64 = self.usages(Sharing::OneShard).iter().map(|(_, it)| it.file_bytes).sum();
         let rows: RowTotals = self.space.rows.lock().0.iter().copied().sum();
-        let database_bytes = own + self.shared_bytes().unwrap_or(0);
+        let hot: RowTotals = self.hot_rows().into_iter().sum();
+        let cold = || self.cold.groups().iter().map(ColdGroup::rows);
+        let cold_bytes = cold().map(|it| it.file_bytes()).sum();
         StoreSizes {
-            database_bytes,
+            database_bytes: own + self.shared_bytes().unwrap_or(0) + cold_bytes,
+            cold_bytes,
             row_bytes: rows.bytes,
             reserve_bytes: self.reserve.bytes(),
-            memory_bytes: rows.keys * MEMORY_PER_KEY,
+            memory_bytes: hot.keys * MEMORY_PER_KEY
+                + cold().map(|it| it.memory_bytes()).sum::<u64>(),
         }
     }
 
@@ -338,10 +390,15 @@ impl DiskSpace for SledEngine {
 
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {
         let (disk, own) = (self.reserve.disk()?, self.usages(Sharing::OneShard));
-        let copy = own.iter().map(|(_, it)| it.needed_bytes()).max().unwrap_or(0);
+        let cold = self.cold.groups();
+        let copies = own.iter().map(|(_, it)| it.needed_bytes());
+        let copy = copies.chain(cold.iter().map(ColdGroup::merge_bytes)).max().unwrap_or(0);
+        let cold_files = || cold.iter().map(|it| it.rows().file_bytes());
+        // The file of a received snapshot is about as large as the cold files of its group.
+        let snapshot = cold_files().max().unwrap_or(0);
         // If another program fills the disk, the reserve is also needed for a start and for the first deletions.
-        let files = own.iter().map(|(_, it)| it.file_bytes).sum();
-        let wanted = copy + (disk.start_bytes() + disk.margin()).min(files);
+        let files = own.iter().map(|(_, it)| it.file_bytes).chain(cold_files()).sum();
+        let wanted = copy.max(snapshot) + (disk.start_bytes() + disk.margin()).min(files);
         let page_table = self.shared_bytes().unwrap_or(0) / PAGE_TABLE_FRACTION;
         let needed_free = self.deletion_floor(disk).unwrap_or(0) + disk.margin() / 2;
         let needed_free = if is_short { needed_free } else { 0 };
@@ -360,37 +417,18 @@ impl DiskSpace for SledEngine {
         let Ok(disk) = self.reserve.disk() else { return Ok(false) };
         let urgency =
             if self.writable_bytes(disk) < disk.margin() { Urgency::Full } else { urgency };
-        let is_short = matches!(urgency, Urgency::Short | Urgency::Full);
-        let has_failed = (0..self.shards.len()).any(|shard| self.space.has_just_failed(shard));
-        match self.best_shard(urgency, disk) {
-            Some(shard) => {
-                self.compact_own(&mut self.folders.lock(), shard, !is_short).map(|()| true)
-            }
-            None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
-                *self.space.smallest_split.lock() = None;
-                // An older version would not find the changes of a frozen table.
-                let may_freeze = self.space.may_split.load(Ordering::Acquire);
-                if is_short && may_freeze && self.has_shared_database() {
-                    self.freeze()?;
-                }
-                Ok(false)
-            }
-            None => {
-                let (needed, available) = self.split_space(disk);
-                let may_purge = Some(disk.free) >= self.deletion_floor(disk);
-                match may_purge && self.space.should_delay_split(needed, available, Instant::now())
-                {
-                    true => Ok(false),
-                    false => self.split(&mut self.folders.lock(), !is_short),
-                }
-            }
+        match self.merge_cold_files(urgency) {
+            Merged::TooLittle => Ok(true),
+            merged => Ok(self.compact_database(urgency, disk)? || merged == Merged::Step),
         }
     }
 
     fn compact_if_full(&self) -> io::Result<bool> {
         let disk = self.reserve.disk().ok().filter(|it| self.writable_bytes(*it) < it.margin());
         let Some((disk, mut folders)) = disk.zip(self.folders.try_lock()) else { return Ok(false) };
-        let Some(shard) = self.best_shard(Urgency::Full, disk) else { return Ok(false) };
+        let Some(shard) = self.best_shard(Urgency::Full, disk) else {
+            return Ok(self.merge_cold_files(Urgency::Full) != Merged::Nothing);
+        };
         self.compact_own(&mut folders, shard, false).map(|()| true)
     }
 
@@ -398,9 +436,13 @@ impl DiskSpace for SledEngine {
         let mut usages = self.usages(Sharing::OneShard);
         // Each compaction makes room for the next one.
         usages.sort_by_key(|(_, usage)| usage.needed_bytes());
-        let folders = &mut self.folders.lock();
-        usages.into_iter().try_for_each(|(shard, _)| self.compact_own(folders, shard, true))?;
-        self.split(folders, true).map(drop)
+        let mut folders = self.folders.lock();
+        usages
+            .into_iter()
+            .try_for_each(|(shard, _)| self.compact_own(&mut folders, shard, true))?;
+        self.split(&mut folders, true)?;
+        drop(folders);
+        self.merge_all_cold_files()
     }
 
     fn has_shared_database(&self) -> bool {

@@ -15,7 +15,7 @@ const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(path: &Path) -> SledEngine {
-    SledEngine::open(&path.join("sled"), 3, 8 << 20, Reserve::new(path)).unwrap()
+    SledEngine::open(path, DatabaseOptions::for_test(3)).unwrap()
 }
 
 fn rows(engine: &SledEngine, space: KeySpace) -> Rows {
@@ -113,7 +113,8 @@ fn copy_of_small_and_large_rows_fits_into_its_estimate() {
             )
             .unwrap();
     }
-    let (copy, _blocked) = engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED).unwrap();
+    let copy =
+        engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED, &|_| Ok(())).unwrap().database;
 
     let bytes = expected.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
     let estimate = usage::copy_bytes(RowTotals { keys: 38_000, bytes });
@@ -320,7 +321,7 @@ fn old_database_stays_current_until_the_copy_is_complete() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
     // Simulates a process that was killed after the copy, before the new database became current.
-    engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED).unwrap().0.close();
+    engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED, &|_| Ok(())).unwrap().database.close();
     engine.write(STATE, vec![(b"later".to_vec(), Some(vec![1]))]).unwrap();
     engine.sync().unwrap();
     engine.close();

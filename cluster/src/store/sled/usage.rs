@@ -22,8 +22,11 @@ pub(super) fn split_bytes(rows: RowTotals) -> u64 {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Usage {
     pub(super) file_bytes: u64,
+    /// Includes the cold rows.
     pub(super) rows: RowTotals,
     pub(super) history: SizeHistory,
+    /// For a shard with cold rows: the growth after which a busy node moves them.
+    pub(super) move_bytes: Option<u64>,
 }
 
 /// The sizes that a shard has had since the start of the node or since its last compaction.
@@ -33,6 +36,8 @@ pub(super) struct SizeHistory {
     pub(super) peak_bytes: u64,
     /// Bytes that looked unused after the last compaction. Another compaction would not free them.
     pub(super) remaining_bytes: u64,
+    /// Size of the database after the last compaction.
+    pub(super) compacted_bytes: u64,
 }
 
 impl Usage {
@@ -48,24 +53,37 @@ impl Usage {
 
     /// Whether the gain justifies the work of a copy.
     pub(super) fn is_worthwhile(&self, urgency: Urgency) -> bool {
-        match urgency {
-            // Deleted rows do not count, because sled puts new rows into their place.
-            Urgency::Busy => self.unused_bytes() > copy_bytes(self.rows) + IGNORED_BYTES,
-            Urgency::Idle => self.gain() > EMPTY_BYTES + self.rows.bytes / 4,
-            Urgency::Short => self.gain() > EMPTY_BYTES / 2 + self.rows.bytes / 16,
-            // On a large disk, the free space is gone long before a sixteenth of the rows is deleted.
-            Urgency::Full => self.gain() > EMPTY_BYTES / 2,
-        }
+        // The work grows with the rows that a compaction copies.
+        let copied = self.move_bytes.map_or(self.rows.bytes, |_| self.history.compacted_bytes);
+        let is_move_due = self.move_bytes.is_some_and(|bytes| self.gain() > bytes + copied);
+        is_move_due
+            || match urgency {
+                // Deleted rows do not count, because sled puts new rows into their place.
+                Urgency::Busy => self.unused_bytes() > copy_bytes(self.rows) + IGNORED_BYTES,
+                Urgency::Idle => self.gain() > EMPTY_BYTES + copied / 4,
+                Urgency::Short => self.gain() > EMPTY_BYTES / 2 + copied / 16,
+                // On a large disk, the free space is gone long before a sixteenth of the rows is deleted.
+                Urgency::Full => self.gain() > EMPTY_BYTES / 2,
+            }
     }
 
     /// The history of a shard that was just compacted.
     pub(super) fn new_history(&self) -> SizeHistory {
         let remaining_bytes = self.file_bytes.saturating_sub(copy_bytes(self.rows));
-        SizeHistory { peak_bytes: self.rows.bytes, remaining_bytes }
+        SizeHistory {
+            peak_bytes: self.rows.bytes,
+            remaining_bytes,
+            compacted_bytes: self.file_bytes,
+        }
     }
 
     fn unused_bytes(&self) -> u64 {
-        self.file_bytes.saturating_sub(copy_bytes(self.rows) + self.history.remaining_bytes)
+        let kept = match self.move_bytes {
+            // The rows that stay are mostly timers, whose number changes slowly.
+            Some(_) => self.history.compacted_bytes,
+            None => copy_bytes(self.rows) + self.history.remaining_bytes,
+        };
+        self.file_bytes.saturating_sub(kept)
     }
 }
 
@@ -75,13 +93,28 @@ mod tests {
 
     /// Returns the urgencies at which a shard is compacted. All sizes are in MiB.
     fn compacted_at(file: u64, rows: u64, peak: u64) -> Vec<Urgency> {
-        let history = SizeHistory { peak_bytes: peak << 20, remaining_bytes: 0 };
+        let history = SizeHistory { peak_bytes: peak << 20, ..SizeHistory::default() };
         let rows = RowTotals { keys: 0, bytes: rows << 20 };
-        let usage = Usage { file_bytes: file << 20, rows, history };
+        let usage = Usage { file_bytes: file << 20, rows, history, move_bytes: None };
         let all = [Urgency::Busy, Urgency::Idle, Urgency::Short, Urgency::Full];
         let after = Usage { history: usage.new_history(), ..usage };
         assert!(!all.iter().any(|it| after.is_worthwhile(*it)), "a compaction must not repeat");
         all.into_iter().filter(|urgency| usage.is_worthwhile(*urgency)).collect()
+    }
+
+    #[test]
+    fn a_busy_node_moves_rows_when_their_size_justifies_the_copy_of_the_hot_ones() {
+        let moves = |file: u64, compacted: u64, deleted: u64| {
+            let rows = RowTotals { keys: 0, bytes: 9000 << 20 };
+            let peak_bytes = rows.bytes + (deleted << 20);
+            let history =
+                SizeHistory { peak_bytes, remaining_bytes: 0, compacted_bytes: compacted << 20 };
+            let usage = Usage { file_bytes: file << 20, rows, history, move_bytes: Some(32 << 20) };
+            usage.is_worthwhile(Urgency::Busy)
+        };
+        assert_eq!([moves(34, 1, 0), moves(35, 1, 0)], [false, true]);
+        assert_eq!([moves(232, 100, 0), moves(233, 100, 0)], [false, true]);
+        assert!(moves(2, 1, 34), "small tombstones can stand for large rows");
     }
 
     #[test]

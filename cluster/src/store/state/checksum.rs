@@ -31,6 +31,44 @@ impl Checksum {
     }
 }
 
+impl std::ops::AddAssign for Checksum {
+    fn add_assign(&mut self, other: Self) {
+        self.keys = self.keys.wrapping_add(other.keys);
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+}
+
+/// The checksum and the size of some keys with their values.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct RowSum {
+    #[prost(message, required, tag = "1")]
+    pub(crate) checksum: Checksum,
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+}
+
+impl RowSum {
+    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.checksum.add(key, value);
+        self.bytes += (key.len() + value.len()) as u64;
+    }
+
+    pub(crate) fn remove(&mut self, key: &[u8], value: &[u8]) {
+        self.checksum.remove(key, value);
+        self.bytes = self.bytes.saturating_sub((key.len() + value.len()) as u64);
+    }
+}
+
+impl std::iter::Sum for RowSum {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |mut sum, other| {
+            sum.checksum += other.checksum;
+            sum.bytes += other.bytes;
+            sum
+        })
+    }
+}
+
 /// Hash of a key with its value. Nodes store sums of this hash, so it must never change.
 fn hash(key: &[u8], value: &[u8]) -> u64 {
     mix(add_bytes(add_bytes(0, key), value))

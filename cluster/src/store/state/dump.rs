@@ -5,6 +5,8 @@
 //! piece.
 //!
 //! If the disk has no space for the saved values, the dump fails. The writers continue.
+//!
+//! A start does not read the cold rows. So a dump of a group with such rows checks their sum, and fails instead of ending if it is wrong.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,11 +15,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::checksum::Checksum;
 use super::old_values::OldValues;
 use super::rows::StateRows;
 use super::scratch::no_space;
 use crate::machine::Changes;
-use crate::store::{KEY_LIMIT, keys};
+use crate::store::{KEY_LIMIT, damaged, keys};
 
 /// Progress and saved values of one dump.
 struct ActiveDump {
@@ -26,6 +29,25 @@ struct ActiveDump {
     /// Values that the dump returns instead of the stored ones: buffered changes from before the dump, and the old
     /// values of rows that have changed since.
     saved: OldValues,
+    sum: Option<RunningSum>,
+}
+
+/// Compares the stored rows and chunks with their checksum, while they change.
+struct RunningSum {
+    /// The lowest stored key that is not summed up yet.
+    next: Vec<u8>,
+    /// The checksum of the keys from `next` on.
+    rest: Checksum,
+}
+
+impl RunningSum {
+    fn pass(&mut self, key: &[u8], value: &[u8]) {
+        if *key >= *self.next {
+            self.rest.remove(key, value);
+            key.clone_into(&mut self.next);
+            self.next.push(0);
+        }
+    }
 }
 
 /// All running dumps of a group, by id. If a dump has failed, the map contains the reason instead of the dump.
@@ -55,6 +77,20 @@ impl Dumps {
             }
         }
         Ok(())
+    }
+
+    /// Whether a dump needs [`Dumps::add_differences`].
+    pub(super) fn has_sums(&self) -> bool {
+        self.0.values().flatten().any(|dump| dump.sum.is_some())
+    }
+
+    /// Must be called after stored keys have changed. Each comes with the change of the checksum.
+    pub(super) fn add_differences(&mut self, differences: &[(Vec<u8>, Checksum)]) {
+        for sum in self.0.values_mut().flatten().filter_map(|dump| dump.sum.as_mut()) {
+            for (_, difference) in differences.iter().filter(|(key, _)| *key >= sum.next) {
+                sum.rest += *difference;
+            }
+        }
     }
 
     /// Ends all dumps with an error. Must be called before all rows are replaced.
@@ -88,13 +124,14 @@ pub(crate) struct Dump {
 
 impl Dump {
     /// Begins a dump of the stored rows. `applied` is the applied record, which contains the log position of the
-    /// dumped rows.
-    pub(crate) fn begin(rows: Arc<StateRows>, applied: Bytes) -> Self {
+    /// dumped rows. With a `checksum`, the dump compares the stored rows with it.
+    pub(crate) fn begin(rows: Arc<StateRows>, applied: Bytes, checksum: Option<Checksum>) -> Self {
         let id = {
             let Dumps(dumps) = &mut *rows.dumps.lock();
             let id = dumps.last_key_value().map_or(0, |(last, _)| last + 1);
             let saved = OldValues::new(Arc::clone(&rows.engine));
-            dumps.insert(id, Ok(ActiveDump { next: Vec::new(), saved }));
+            let sum = checksum.map(|rest| RunningSum { next: vec![keys::ROW], rest });
+            dumps.insert(id, Ok(ActiveDump { next: Vec::new(), saved, sum }));
             id
         };
         Self { rows, id, applied }
@@ -122,23 +159,34 @@ impl Dump {
     /// Returns the next rows, about `bytes` bytes, or `None` after the last row.
     ///
     /// A piece is empty if all its rows were created after the dump began. They count towards `bytes`, because writers wait
-    /// during the read.
+    /// during the read. The pieces that only check the sum are empty too.
     pub(crate) fn next(&mut self, bytes: usize) -> io::Result<Option<BTreeMap<Vec<u8>, Bytes>>> {
         let mut dumps = self.rows.dumps.lock();
         let dump = dumps.active(self.id)?;
         let (mut piece, mut size, mut last) = (BTreeMap::new(), 0, None);
         let from = keys::row(&dump.next);
-        self.rows.scan_stored(&from, &[keys::ROW_CHUNK], &mut |key, value| {
-            piece.insert(key.to_vec(), Bytes::copy_from_slice(value));
-            size += key.len() + value.len();
-            if size < bytes {
-                return ControlFlow::Continue(());
-            }
-            last = Some(key.to_vec());
-            ControlFlow::Break(())
+        self.rows.engine.scan(self.rows.space, &from, &[keys::ROW_CHUNK], &mut |key, stored| {
+            dump.sum.iter_mut().for_each(|sum| sum.pass(key, stored));
+            self.rows.visit_stored(&key[1..], stored, &mut |key, value| {
+                piece.insert(key.to_vec(), Bytes::copy_from_slice(value));
+                size += key.len() + value.len();
+                if size < bytes {
+                    return ControlFlow::Continue(());
+                }
+                last = Some(key.to_vec());
+                ControlFlow::Break(())
+            })
         })?;
+        if let (None, Some(sum)) = (&last, &mut dump.sum)
+            && sum.next[0] == keys::ROW
+        {
+            sum.next = vec![keys::ROW_CHUNK];
+        }
         if piece.is_empty() && dump.saved.first_key().is_none() {
-            return Ok(None);
+            dump.next = vec![0xff; KEY_LIMIT + 1];
+            let has_ended =
+                dump.sum.as_mut().map_or(Ok(true), |sum| self.sum_chunks(sum, bytes))?;
+            return Ok((!has_ended).then_some(piece));
         }
         dump.next = last.map_or_else(|| vec![0xff; KEY_LIMIT + 1], |last| keys::next(&last));
         let mut saved_size = 0;
@@ -157,6 +205,23 @@ impl Dump {
             };
         }
         Ok(Some(piece))
+    }
+
+    /// Adds about `bytes` of chunks to the sum. After the last one, checks the sum and returns true.
+    fn sum_chunks(&self, sum: &mut RunningSum, bytes: usize) -> io::Result<bool> {
+        let StateRows { engine, space, .. } = &*self.rows;
+        let mut size = 0;
+        engine.scan(*space, &sum.next.clone(), keys::STATE_END, &mut |key, chunk| {
+            sum.pass(key, chunk);
+            size += key.len() + chunk.len();
+            Ok(if size < bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        if size < bytes && sum.rest != Checksum::default() {
+            let reason = "its records do not match their checksum";
+            engine.cold(*space).inspect(|cold| cold.report_damage(reason));
+            return Err(damaged(format!("the replica is damaged: {reason}")));
+        }
+        Ok(size < bytes)
     }
 }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
+use crate::store::cold::ColdGroup;
 use crate::store::space::{RowTotals, begin_write_blocking};
 use crate::store::{KeySpace, KeyValueEngine, delete_keys, keys};
 
@@ -32,10 +33,13 @@ pub(crate) fn erase(
         }
         !is_stopping()
     };
-    if is_stopping()
-        || !(erase_state(engine, group, &pause)?
-            && erase_range(engine, KeySpace::Log, chunks, &pause)?
-            && erase_range(engine, KeySpace::Log, records, &pause)?)
+    if is_stopping() {
+        return Ok(false);
+    }
+    engine.cold(KeySpace::State(group)).map_or(Ok(()), ColdGroup::erase)?;
+    if !(erase_state(engine, group, &pause)?
+        && erase_range(engine, KeySpace::Log, chunks, &pause)?
+        && erase_range(engine, KeySpace::Log, records, &pause)?)
     {
         return Ok(false);
     }
@@ -47,8 +51,10 @@ pub(crate) fn erase(
 
 /// Deletes all rows and the applied record of a group. Makes no pauses, because the caller has locked the rows.
 pub(crate) fn erase_rows(engine: &dyn KeyValueEngine, group: u32) -> io::Result<()> {
+    engine.cold(KeySpace::State(group)).map_or(Ok(()), ColdGroup::erase)?;
     engine.disk_space().map_or(Ok(()), |space| space.make_room(group))?;
-    erase_state(engine, group, &|_| true).map(drop)
+    erase_state(engine, group, &|_| true)?;
+    engine.cold(KeySpace::State(group)).map_or(Ok(()), ColdGroup::end_check)
 }
 
 /// Like [`erase_range`] for all rows of a group. The engine learns how many rows remain, so that it can compact them

@@ -1,9 +1,10 @@
 //! State rows of one group.
 //!
 //! - [`rows`]: reads and writes rows of any size;
-//! - [`stored`]: the stored form of rows, and the batches that change them;
+//! - [`packing`]: the stored form of a row, and [`stored`]: the batches that change the rows;
+//! - [`view`]: the rows that a reader sees;
 //! - [`read_cache`]: recent answers of the database;
-//! - [`checksum`]: finds damaged rows at the start of a replica, and [`progress`] says how far this check is;
+//! - [`checksum`] and [`verify`]: find damaged rows at the start of a replica, and [`progress`] says how far this check is;
 //! - [`overlay`]: the rows that a command reads: stored rows, merged with the changes of earlier commands;
 //! - [`dump`]: a consistent copy of the rows, read while the rows change;
 //! - [`old_values`] and [`scratch`]: what a dump remembers of the changed rows;
@@ -15,6 +16,7 @@ pub(crate) mod dump;
 pub(crate) mod erase;
 mod old_values;
 pub(crate) mod overlay;
+pub(crate) mod packing;
 pub(crate) mod progress;
 mod read_ahead;
 mod read_cache;
@@ -22,4 +24,6 @@ pub(crate) mod rows;
 mod scratch;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_file;
-pub(crate) mod stored;
+mod stored;
+mod verify;
+mod view;

@@ -40,7 +40,7 @@ impl ReadCache {
         self.values.insert(key.to_vec(), value);
     }
 
-    /// `end` is the first stored key after `start`.
+    /// The database has no row from `start` to the key before `end`.
     pub(super) fn add_empty_range(&mut self, start: &[u8], end: &[u8]) {
         self.reserve(start.len() + end.len());
         self.empty_ranges.insert(end.to_vec(), start.to_vec());

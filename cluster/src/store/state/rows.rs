@@ -13,6 +13,7 @@
 //! Each batch also contains the new checksum of all stored keys. At the start of a replica, [`StateRows::verify`] reads
 //! all rows and compares them with this checksum.
 
+use std::cell::Cell;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -24,11 +25,14 @@ use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 
 use super::dump::{Dump, Dumps};
 use super::erase::erase_rows;
-use super::overlay::scan_under;
+use super::packing::{INLINE, unpack};
 use super::progress::CheckProgress;
 use super::read_cache::ReadCache;
-use super::stored::{INLINE, INLINE_LIMIT, StoredRows, is_chunked, unpack};
+use super::stored::StoredRows;
+use super::verify::verify;
+use super::view::BufferedRows;
 use crate::machine::{Changes, NO_ROWS, Rows};
+use crate::store::cold::ColdGroup;
 use crate::store::space::{begin_write, begin_write_blocking};
 use crate::store::stall::run_unless_stuck;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, closed, keys};
@@ -48,7 +52,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(10);
 pub(crate) struct StateRows {
     pub(super) engine: Arc<dyn KeyValueEngine>,
     group: u32,
-    space: KeySpace,
+    pub(super) space: KeySpace,
     /// `None` if the replica was removed from this node. Then reads return no rows, and writes are ignored.
     buffer: RwLock<Option<WriteBuffer>>,
     /// A flush in the background holds this lock. The group awaits it before it applies entries. If it waited for `buffer`
@@ -66,14 +70,14 @@ pub(crate) struct StateRows {
 
 /// Changed rows that are not yet written to the engine.
 #[derive(Default)]
-struct WriteBuffer {
-    changes: Changes,
+pub(super) struct WriteBuffer {
+    pub(super) changes: Changes,
     /// The newest applied record, which contains the log position of the changed rows.
     applied: Option<Vec<u8>>,
     /// Size of all changes, in bytes. If a row is written twice, both values count.
     bytes: usize,
     writes: usize,
-    read_cache: Mutex<ReadCache>,
+    pub(super) read_cache: Mutex<ReadCache>,
 }
 
 impl WriteBuffer {
@@ -110,7 +114,7 @@ impl StateRows {
         Self { progress, ..self }
     }
 
-    /// Reads all stored rows and compares them with their checksum. If the engine contains rows, this method must be
+    /// Compares the stored rows with their checksum. If the engine contains rows, this method must be
     /// called before the first write.
     ///
     /// Older versions write no checksum, and do not update an existing one. If an older version may have written the
@@ -119,8 +123,7 @@ impl StateRows {
     /// # Errors
     /// The rows are damaged, or cannot be read.
     pub(crate) fn verify(&self, has_checksum: bool) -> io::Result<()> {
-        *self.stored.lock() =
-            StoredRows::verify(&*self.engine, self.group, has_checksum, &self.progress)?;
+        *self.stored.lock() = verify(&*self.engine, self.group, has_checksum, &self.progress)?;
         Ok(())
     }
 
@@ -128,7 +131,7 @@ impl StateRows {
     /// because a waiting writer would cause a deadlock. If the replica was removed, `f` gets no rows.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> T {
         match &*self.buffer.read() {
-            Some(buffer) => f(&BufferedRows { rows: self, buffer }),
+            Some(buffer) => f(&BufferedRows { rows: self, buffer, has_met_damage: None }),
             None => f(NO_ROWS),
         }
     }
@@ -136,12 +139,36 @@ impl StateRows {
     /// Like [`StateRows::read`], but returns `None` if the replica was removed, or while it installs a snapshot. Readers
     /// that waited for the installation could block all threads of the runtime.
     pub(crate) fn read_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
+        self.read_unless_replacing(None, f)
+    }
+
+    /// Like [`StateRows::read_if_present`], but also returns `None` if `f` needs a damaged cold file. That is no fault, because
+    /// the replica can still serve all other rows.
+    pub(crate) fn read_if_intact<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
+        let has_met_damage = Cell::new(false);
+        self.read_unless_replacing(Some(&has_met_damage), f).filter(|_| !has_met_damage.get())
+    }
+
+    fn read_unless_replacing<T>(
+        &self,
+        has_met_damage: Option<&Cell<bool>>,
+        f: impl FnOnce(&dyn Rows) -> T,
+    ) -> Option<T> {
         while !self.is_replacing.load(Ordering::Acquire) {
             if let Some(buffer) = self.buffer.try_read_for(LOCK_WAIT) {
-                return buffer.as_ref().map(|buffer| f(&BufferedRows { rows: self, buffer }));
+                return Some(f(&BufferedRows {
+                    rows: self,
+                    buffer: buffer.as_ref()?,
+                    has_met_damage,
+                }));
             }
         }
         None
+    }
+
+    /// Describes the damage that was found in the cold rows since the start.
+    pub(crate) fn cold_damage(&self) -> Option<String> {
+        self.engine.cold(self.space)?.damage()
     }
 
     /// Ends all access to the rows before they are deleted. Waits for running reads and writes. Later writes are
@@ -244,6 +271,7 @@ impl StateRows {
                 dumps.save_old_value(key, || self.get_stored(key))?;
             }
         }
+        stored.differences = dumps.has_sums().then(Vec::new);
         for (key, value) in &buffer.changes {
             let old = match buffer.may_be_stored(key) {
                 true => engine.get(self.space, &keys::row(key))?,
@@ -251,7 +279,9 @@ impl StateRows {
             };
             stored.change(engine, key, old, value.as_ref())?;
         }
-        stored.write(engine, applied)
+        stored.write(engine, applied)?;
+        dumps.add_differences(&stored.differences.take().unwrap_or_default());
+        Ok(())
     }
 
     /// Begins a dump of the current rows. Writes nothing, so the group waits only for a moment.
@@ -264,7 +294,11 @@ impl StateRows {
         };
         let applied =
             applied.ok_or_else(|| io::Error::other("the group has not applied any entry yet"))?;
-        let mut dump = Dump::begin(Arc::clone(self), applied);
+        let stored = self.stored.lock();
+        let has_cold_rows = self.engine.cold(self.space).is_some_and(ColdGroup::is_in_use);
+        let checksum = has_cold_rows.then(|| stored.checksum_of_rows());
+        let mut dump = Dump::begin(Arc::clone(self), applied, checksum);
+        drop(stored);
         dump.add_changes(&open.changes)?;
         Ok(dump)
     }
@@ -312,6 +346,7 @@ impl StateRows {
                 bytes = 0;
             }
         }
+        stored.load_cold_rows(engine, true)?;
         stored.write(engine, Some(applied))
     }
 
@@ -326,7 +361,12 @@ impl StateRows {
         write_loaded(engine, &mut stored, bytes)
     }
 
-    fn get_stored(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+    /// Must be called after the last [`StateRows::add_new_rows`].
+    pub(crate) fn finish_new_rows(&self) -> io::Result<()> {
+        self.stored.lock().load_cold_rows(&*self.engine, true)
+    }
+
+    pub(super) fn get_stored(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         let Some(stored) = self.engine.get(self.space, &keys::row(key))? else { return Ok(None) };
         match stored.first() {
             Some(&INLINE) => Ok(Some(stored.slice(1..))),
@@ -334,19 +374,8 @@ impl StateRows {
         }
     }
 
-    /// Scans the rows in the engine and ignores buffered changes. `from` and `to` are engine keys, with their prefix.
-    pub(super) fn scan_stored(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> io::Result<()> {
-        self.engine.scan(self.space, from, to, &mut |key, stored| {
-            self.visit_stored(&key[1..], stored, visit)
-        })
-    }
-
-    fn visit_stored(
+    /// Visits a row. `stored` is the value under its key.
+    pub(super) fn visit_stored(
         &self,
         key: &[u8],
         stored: &[u8],
@@ -358,16 +387,14 @@ impl StateRows {
         })
     }
 
-    fn report_unless_closed(&self, verb: &str, error: &io::Error) {
-        if error.kind() != io::ErrorKind::BrokenPipe {
-            self.fault.report(&format!("cannot {verb} state rows: {error}"));
+    pub(super) fn report_unless_closed(&self, verb: &str, error: &io::Error) {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return;
         }
-    }
-
-    /// Reports a read error as a storage fault, because a state machine cannot handle read errors. If the engine is
-    /// closed, returns no rows and reports no fault.
-    fn report_fault<T: Default>(&self, result: io::Result<T>) -> T {
-        result.inspect_err(|error| self.report_unless_closed("read", error)).unwrap_or_default()
+        if let Some(Err(error)) = self.engine.cold(self.space).map(ColdGroup::mark_damaged_files) {
+            tracing::warn!(partition = self.group, %error, "cannot mark a damaged file for the next start");
+        }
+        self.fault.report(&format!("cannot {verb} state rows: {error}"));
     }
 }
 
@@ -378,73 +405,10 @@ fn write_loaded(
     bytes: usize,
 ) -> io::Result<()> {
     engine.disk_space().inspect(|space| space.lend(bytes as u64));
+    // This can wait for a compaction, so other writes must not wait for the permit meanwhile.
+    stored.load_cold_rows(engine, false)?;
     let _permit = begin_write_blocking(engine)?;
     stored.write(engine, None)
-}
-
-/// A view of the stored rows, merged with the buffered changes.
-struct BufferedRows<'a> {
-    rows: &'a StateRows,
-    buffer: &'a WriteBuffer,
-}
-
-impl BufferedRows<'_> {
-    /// Scans the rows in the engine, unless an earlier scan has shown that the range is empty.
-    fn scan_stored(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> io::Result<()> {
-        let (rows, read_cache) = (self.rows, &self.buffer.read_cache);
-        if read_cache.lock().end_of_empty_range(from).is_some_and(|end| to <= end) {
-            return Ok(());
-        }
-        // The scan looks one row beyond `to`, because that row ends the empty range.
-        let mut first = None;
-        rows.engine.scan(
-            rows.space,
-            &keys::row(from),
-            &[keys::ROW_CHUNK],
-            &mut |key, stored| {
-                let key = &key[1..];
-                first.get_or_insert_with(|| key.to_vec());
-                if key >= to {
-                    return Ok(ControlFlow::Break(()));
-                }
-                // The buffer replaces this row, and a concurrent flush may be deleting its chunks.
-                if is_chunked(stored) && self.buffer.changes.contains_key(key) {
-                    return Ok(ControlFlow::Continue(()));
-                }
-                rows.visit_stored(key, stored, visit)
-            },
-        )?;
-        let end = first.as_deref().unwrap_or(&[0xff]);
-        if to <= end {
-            read_cache.lock().add_empty_range(from, end);
-        }
-        Ok(())
-    }
-}
-
-impl Rows for BufferedRows<'_> {
-    fn get(&self, key: &[u8]) -> Option<Bytes> {
-        let WriteBuffer { changes, read_cache, .. } = self.buffer;
-        if let Some(value) = changes.get(key).cloned().or_else(|| read_cache.lock().get(key)) {
-            return value;
-        }
-        self.rows.report_fault(self.rows.get_stored(key).inspect(|value| {
-            if value.as_ref().is_none_or(|value| value.len() <= INLINE_LIMIT) {
-                read_cache.lock().add_value(key, value.clone());
-            }
-        }))
-    }
-
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
-        scan_under(&self.buffer.changes, from, to, visit, |visit| {
-            self.rows.report_fault(self.scan_stored(from, to, visit));
-        });
-    }
 }
 
 #[cfg(test)]

@@ -1,134 +1,77 @@
 //! Builds the batches that change the stored rows of a group, and keeps their checksum and their size.
 //!
-//! A value that is longer than [`INLINE_LIMIT`] after its compression is stored in chunks. The chunks have their own key range, so that scans
-//! over rows stay ordered.
-//!
 //! sled may write as many bytes for a deletion as it deletes. So one batch deletes only a limited number of chunks.
 //! The other chunks remain as *surplus chunks* until later batches. No read uses them, but the checksum contains them.
+//! A start does not read cold chunks, so a group with cold rows stores a note for each row with surplus chunks.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::checksum::Checksum;
-use super::progress::CheckProgress;
+use super::checksum::{Checksum, RowSum};
+use super::packing::{chunk_count, push_row};
+use crate::store::cold::ColdGroup;
 use crate::store::space::{DiskSpace, RowTotals};
-use crate::store::{
-    KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, corrupt, damaged, keys, push_chunks,
-    read_chunks,
-};
-
-pub(super) const INLINE: u8 = 0;
-const CHUNKED: u8 = 1;
-const COMPRESSED: u8 = 2;
-/// A long value whose compressed form needs no chunks. Format 3 has no such rows.
-const LONG_COMPRESSED: u8 = 3;
-/// The chunks contain the compressed form of the value. Format 3 has no such rows.
-const CHUNKED_COMPRESSED: u8 = 4;
-
-/// Shorter values are not worth a compression.
-const MIN_COMPRESSED_BYTES: usize = 192;
-
-/// LZ4 cannot shorten a value by a larger factor.
-const MAX_COMPRESSION: usize = 255;
-
-/// Maximum length in bytes of a value that is stored without chunks.
-pub(crate) const INLINE_LIMIT: usize = VALUE_LIMIT - 1;
+use crate::store::{KeySpace, KeyValueEngine, WriteBatch, corrupt, keys};
 
 /// Maximum number of surplus chunks that one batch deletes.
 const DELETED_CHUNKS: usize = 1024;
+/// Approximate memory of a loaded key beside its bytes.
+const LOADED_KEY_BYTES: usize = 64;
+
+/// The numbers of the surplus chunks of each row. They follow the chunks of the row without a gap.
+pub(super) type Surplus = BTreeMap<Vec<u8>, Range<u32>>;
 
 /// What a replica knows about its stored rows and their chunks.
+#[derive(Default)]
 pub(super) struct StoredRows {
     group: u32,
     /// Unlike the checksum on disk, this one excludes the applied record.
-    checksum: Checksum,
-    bytes: u64,
-    /// The numbers of the surplus chunks of each row. They follow the chunks of the row without a gap.
-    surplus: BTreeMap<Vec<u8>, Range<u32>>,
+    sum: RowSum,
+    surplus: Surplus,
+    /// The content of the stored notes.
+    noted_surplus: Surplus,
     /// The next batch.
     batch: WriteBatch,
+    /// Loaded rows that wait for their cold file, and their memory.
+    loaded: Vec<(Vec<u8>, Vec<u8>)>,
+    loaded_bytes: usize,
+    /// While this is set, it receives each stored key that changes, with the change of the checksum.
+    pub(super) differences: Option<Vec<(Vec<u8>, Checksum)>>,
 }
 
 impl StoredRows {
     pub(super) fn empty(group: u32) -> Self {
-        Self {
-            group,
-            checksum: Default::default(),
-            bytes: 0,
-            surplus: Default::default(),
-            batch: WriteBatch::new(),
-        }
+        Self { group, ..Self::default() }
     }
 
-    /// Reads all stored rows. See [`StateRows::verify`](super::rows::StateRows::verify).
-    pub(super) fn verify(
-        engine: &dyn KeyValueEngine,
-        group: u32,
-        has_checksum: bool,
-        progress: &CheckProgress,
-    ) -> io::Result<Self> {
-        let mut rows = Self::empty(group);
-        let stored = engine.get(rows.space(), keys::CHECKSUM)?.map(Checksum::decode);
-        let stored = stored.transpose().map_err(|_| corrupt("checksum"))?;
-        let key_count = stored.map_or(0, |it| it.keys);
-        progress.add_total(key_count);
-        // A new replica must not read the rows of the others in its shard.
-        let file = if key_count > 0 { engine.file_of(rows.space()) } else { None };
-        let _cached = file.and_then(|path| progress.read_ahead.load(path));
-        let mut applied = None;
-        let (mut used_chunks, mut chunks) = (0, 0);
-        engine.scan(rows.space(), &[], keys::STATE_END, &mut |key, value| {
-            match key {
-                keys::APPLIED => applied = Some(value.to_vec()),
-                keys::CHECKSUM => return Ok(ControlFlow::Continue(())),
-                _ => rows.add(key, value),
-            }
-            progress.add_checked_key();
-            match key.first() {
-                Some(&keys::ROW) => used_chunks += u64::from(chunk_count(value).unwrap_or(0)),
-                Some(&keys::ROW_CHUNK) => chunks += 1,
-                _ => {}
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        let mut found = rows.checksum;
-        if let Some(applied) = &applied {
-            found.add(keys::APPLIED, applied);
-        }
-        if found != stored.unwrap_or_default() {
-            if has_checksum {
-                return Err(damaged(describe_difference(stored, found)));
-            }
-            let row = (keys::CHECKSUM.to_vec(), Some(found.encode_to_vec()));
-            engine.write(rows.space(), vec![row])?;
-        }
-        if chunks > used_chunks {
-            rows.find_surplus(engine)?;
-        }
-        rows.report_totals(engine);
-        Ok(rows)
+    /// The rows that a start has found.
+    pub(super) fn found(group: u32, sum: RowSum, surplus: Surplus, noted_surplus: Surplus) -> Self {
+        Self { group, sum, surplus, noted_surplus, ..Self::default() }
     }
 
-    /// Finds the surplus chunks that the previous process has left.
-    fn find_surplus(&mut self, engine: &dyn KeyValueEngine) -> io::Result<()> {
-        let space = self.space();
-        engine.scan(space, &[keys::ROW_CHUNK], keys::STATE_END, &mut |chunk, _| {
-            let (key, n) = keys::split_row_chunk(chunk).ok_or_else(|| corrupt("chunk"))?;
-            let used = engine.get(space, &keys::row(key))?.map_or(Ok(0), |it| chunk_count(&it))?;
-            if n >= used {
-                self.surplus.insert(key.to_vec(), used..n + 1);
-            }
-            Ok(ControlFlow::Continue(()))
-        })
+    /// The checksum of all rows and chunks.
+    pub(super) fn checksum_of_rows(&self) -> Checksum {
+        let mut checksum = self.sum.checksum;
+        for (key, chunks) in &self.noted_surplus {
+            let (key, value) = encode_note(key, chunks);
+            checksum.remove(&key, &value);
+        }
+        checksum
     }
 
     /// Whether the next batch deletes surplus chunks.
     pub(super) fn has_surplus(&self, engine: &dyn KeyValueEngine) -> bool {
         !self.surplus.is_empty() && engine.disk_space().is_none_or(DiskSpace::may_delete_chunks)
+    }
+
+    /// Whether the next batch changes the notes about surplus chunks.
+    pub(super) fn has_outdated_notes(&self, engine: &dyn KeyValueEngine) -> bool {
+        let has_notes = !self.noted_surplus.is_empty() || self.cold(engine).is_some();
+        has_notes && self.noted_surplus != self.surplus
     }
 
     /// Adds the change of one row to the next batch. `old` is the value under the key of the row.
@@ -185,8 +128,11 @@ impl StoredRows {
             let chunk = self.remove_chunk(engine, &key, n)?;
             self.batch.push((chunk, None));
         }
+        if self.has_outdated_notes(engine) {
+            self.note_surplus();
+        }
         if let Some(applied) = applied {
-            let mut with_applied = self.checksum;
+            let mut with_applied = self.sum.checksum;
             with_applied.add(keys::APPLIED, &applied);
             self.batch.push((keys::APPLIED.to_vec(), Some(applied)));
             self.batch.push((keys::CHECKSUM.to_vec(), Some(with_applied.encode_to_vec())));
@@ -196,18 +142,77 @@ impl StoredRows {
         Ok(())
     }
 
+    /// Takes the keys that would move later out of a batch of new rows, and stores them in cold files at once. The last keys wait
+    /// in memory until `is_last` is true.
+    pub(super) fn load_cold_rows(
+        &mut self,
+        engine: &dyn KeyValueEngine,
+        is_last: bool,
+    ) -> io::Result<()> {
+        let Some(cold) = self.cold(engine) else { return Ok(()) };
+        for (key, value) in self.batch.extract_if(.., |(key, _)| cold.moves(key)) {
+            let value = value.unwrap_or_default();
+            self.loaded_bytes += LOADED_KEY_BYTES + key.len() + value.len();
+            self.loaded.push((key, value));
+        }
+        if self.loaded.is_empty() || (!is_last && (self.loaded_bytes as u64) < cold.load_bytes()) {
+            return Ok(());
+        }
+        self.loaded_bytes = 0;
+        // The caller has already made room for these rows.
+        cold.add_new_rows(std::mem::take(&mut self.loaded), &|_| Ok(()))
+    }
+
+    pub(super) fn report_totals(&self, engine: &dyn KeyValueEngine) {
+        if let Some(space) = engine.disk_space() {
+            let RowSum { checksum, bytes } = self.sum;
+            space.set_rows(self.group, RowTotals { keys: checksum.keys, bytes });
+        }
+    }
+
+    /// Adds the notes that have changed to the next batch.
+    fn note_surplus(&mut self) {
+        let old = std::mem::take(&mut self.noted_surplus);
+        let new = self.surplus.clone();
+        for (key, chunks) in old.iter().filter(|(key, chunks)| new.get(*key) != Some(chunks)) {
+            let (note, value) = encode_note(key, chunks);
+            self.remove(&note, &value);
+            if !new.contains_key(key) {
+                self.batch.push((note, None));
+            }
+        }
+        for (key, chunks) in new.iter().filter(|(key, chunks)| old.get(*key) != Some(chunks)) {
+            let (note, value) = encode_note(key, chunks);
+            self.add(&note, &value);
+            self.batch.push((note, Some(value)));
+        }
+        self.noted_surplus = new;
+    }
+
     fn space(&self) -> KeySpace {
         KeySpace::State(self.group)
     }
 
+    fn cold<'a>(&self, engine: &'a dyn KeyValueEngine) -> Option<&'a ColdGroup> {
+        engine.cold(self.space()).filter(|cold| cold.is_wanted())
+    }
+
     fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.checksum.add(key, value);
-        self.bytes += (key.len() + value.len()) as u64;
+        self.sum.add(key, value);
+        self.record_difference(key, |difference| difference.add(key, value));
     }
 
     fn remove(&mut self, key: &[u8], value: &[u8]) {
-        self.checksum.remove(key, value);
-        self.bytes = self.bytes.saturating_sub((key.len() + value.len()) as u64);
+        self.sum.remove(key, value);
+        self.record_difference(key, |difference| difference.remove(key, value));
+    }
+
+    fn record_difference(&mut self, key: &[u8], change: impl FnOnce(&mut Checksum)) {
+        if let Some(differences) = &mut self.differences {
+            let mut difference = Checksum::default();
+            change(&mut difference);
+            differences.push((key.to_vec(), difference));
+        }
     }
 
     /// Removes a stored chunk from the checksum and the size. Returns its key.
@@ -222,124 +227,16 @@ impl StoredRows {
         self.remove(&chunk, &old);
         Ok(chunk)
     }
-
-    fn report_totals(&self, engine: &dyn KeyValueEngine) {
-        if let Some(space) = engine.disk_space() {
-            space.set_rows(self.group, RowTotals { keys: self.checksum.keys, bytes: self.bytes });
-        }
-    }
 }
 
-fn describe_difference(stored: Option<Checksum>, found: Checksum) -> String {
-    match stored {
-        None => "the checksum of its records is missing".to_owned(),
-        Some(Checksum { keys, .. }) if keys == found.keys => {
-            format!("some of its {keys} records have wrong values")
-        }
-        Some(Checksum { keys, .. }) => format!("it has {} records instead of {keys}", found.keys),
-    }
+fn encode_note(key: &[u8], chunks: &Range<u32>) -> (Vec<u8>, Vec<u8>) {
+    ([keys::SURPLUS, key].concat(), [chunks.start, chunks.end].map(u32::to_le_bytes).concat())
 }
 
-/// Reads a row that is compressed or stored in chunks. `stored` is the value under the key of the row.
-pub(super) fn unpack(
-    engine: &dyn KeyValueEngine,
-    space: KeySpace,
-    key: &[u8],
-    stored: &[u8],
-) -> io::Result<Bytes> {
-    if let [COMPRESSED, low, high, block @ ..] = stored {
-        let value = lz4_flex::block::decompress(block, u16::from_le_bytes([*low, *high]).into());
-        return value.map(Bytes::from).map_err(|_| corrupt("row"));
-    }
-    let read = |length| read_chunks(engine, space, length, |n| keys::row_chunk(key, n));
-    match (stored, chunked_length(stored)?) {
-        ([LONG_COMPRESSED, packed @ ..], _) => decompress_long(packed),
-        ([CHUNKED_COMPRESSED, ..], Some(length)) => decompress_long(&read(length)?),
-        (_, Some(length)) => read(length),
-        (_, None) => Err(corrupt("row")),
-    }
-}
-
-fn decompress_long(packed: &[u8]) -> io::Result<Bytes> {
-    let sized = lz4_flex::block::uncompressed_size(packed).ok();
-    // A damaged length must not reserve much memory.
-    let sized = sized.filter(|(length, block)| *length <= block.len() * MAX_COMPRESSION);
-    let value = sized.and_then(|(length, block)| lz4_flex::block::decompress(block, length).ok());
-    value.map(Bytes::from).ok_or_else(|| corrupt("row"))
-}
-
-/// Whether a row has chunks. `stored` is the value under the key of the row.
-pub(super) fn is_chunked(stored: &[u8]) -> bool {
-    matches!(stored, [CHUNKED | CHUNKED_COMPRESSED, ..])
-}
-
-fn chunk_count(stored: &[u8]) -> io::Result<u32> {
-    Ok(chunked_length(stored)?.map_or(0, |length| length.div_ceil(VALUE_LIMIT as u32)))
-}
-
-/// Returns the total length of the chunks of a row. Returns `None` if the row is stored without chunks. `stored` is
-/// the value under the key of the row.
-fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
-    match stored {
-        [INLINE | COMPRESSED | LONG_COMPRESSED, ..] => Ok(None),
-        [CHUNKED | CHUNKED_COMPRESSED, length @ ..] => {
-            let length = length.try_into().map_err(|_| corrupt("row"))?;
-            Ok(Some(u32::from_le_bytes(length)))
-        }
-        _ => Err(corrupt("row")),
-    }
-}
-
-/// Adds a row and its chunks to the batch. If `value` is `None`, adds the deletion of the row. Returns the number of
-/// chunks.
-fn push_row(
-    engine: &dyn KeyValueEngine,
-    batch: &mut WriteBatch,
-    key: &[u8],
-    value: Option<&Bytes>,
-) -> u32 {
-    let mut in_chunks = |kind: u8, bytes: &[u8]| {
-        push_chunks(batch, bytes, |n| keys::row_chunk(key, n));
-        let length = (bytes.len() as u32).to_le_bytes();
-        (Some([&[kind], &length[..]].concat()), bytes.len().div_ceil(VALUE_LIMIT) as u32)
+/// Returns the key of a row and its surplus chunks. `None` if the stored key is no note.
+pub(super) fn decode_note(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Range<u32>)> {
+    let (key, [start, end]) = (key.strip_prefix(keys::SURPLUS)?, value.as_chunks().0) else {
+        return None;
     };
-    let (stored, chunks) = match value {
-        None => (None, 0),
-        Some(value) if value.len() <= INLINE_LIMIT => (Some(pack_inline(value)), 0),
-        Some(value) => match compress_long(engine, value) {
-            Some(packed) if packed.len() <= INLINE_LIMIT => {
-                (Some([&[LONG_COMPRESSED], &packed[..]].concat()), 0)
-            }
-            Some(packed) => in_chunks(CHUNKED_COMPRESSED, &packed),
-            None => in_chunks(CHUNKED, value),
-        },
-    };
-    batch.push((keys::row(key), stored));
-    chunks
-}
-
-/// The keys and bytes with which the engine stores a row.
-pub(crate) fn stored_size(engine: &dyn KeyValueEngine, key: &[u8], value: &Bytes) -> RowTotals {
-    let mut batch = WriteBatch::new();
-    push_row(engine, &mut batch, key, Some(value));
-    let bytes = batch.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len));
-    RowTotals { keys: batch.len() as u64, bytes: bytes.sum::<usize>() as u64 }
-}
-
-/// Returns `None` if a compression saves too little, or if an older version may still open the database.
-fn compress_long(engine: &dyn KeyValueEngine, value: &[u8]) -> Option<Vec<u8>> {
-    let is_allowed = !engine.disk_space().is_some_and(DiskSpace::has_shared_database);
-    let packed = is_allowed.then(|| lz4_flex::block::compress_prepend_size(value));
-    packed.filter(|packed| packed.len() <= value.len() / 8 * 7)
-}
-
-/// Encodes a value that needs no chunks. The value is compressed if that saves an eighth of its size.
-fn pack_inline(value: &[u8]) -> Vec<u8> {
-    if value.len() >= MIN_COMPRESSED_BYTES {
-        let block = lz4_flex::block::compress(value);
-        if block.len() <= value.len() / 8 * 7 {
-            return [&[COMPRESSED][..], &(value.len() as u16).to_le_bytes(), &block].concat();
-        }
-    }
-    [&[INLINE], value].concat()
+    Some((key.to_vec(), u32::from_le_bytes(*start)..u32::from_le_bytes(*end)))
 }

@@ -52,6 +52,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped its replica of partition {{ $labels.partition }}, because its data differs from the other replicas."
           runbook: "docs/alerts.md#durahubreplicaquarantined"
+      - alert: DurahubRowsDamaged
+        expr: max_over_time(durahub_store_damaged_partitions[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged cold file within the last hour."
+          runbook: "docs/alerts.md#durahubrowsdamaged"
       - alert: DurahubReplicaBehind
         expr: durahub_apply_lag_entries > 10000
         for: 5m
@@ -91,7 +97,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory."
+          summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory. Turn on storage.cold_rows, set a retention, or add memory."
           runbook: "docs/alerts.md#durahubdataoutgrowsmemory"
       - alert: DurahubCallsFail
         expr: |

@@ -147,6 +147,7 @@ fn replica(
     match replica.entries_behind {
         _ if !replica.is_reachable => badge("failed", "unreachable"),
         _ if replica.is_quarantined => badge("failed", "quarantined"),
+        _ if replica.has_damaged_rows => badge("failed", "damaged"),
         _ if partition.leader == Some(replica.node) => html! { b { (badge("leader", "leader")) } },
         _ if !replica.is_voter => badge("pending", "learner"),
         _ if partition.leader.is_none() => badge("warning", "no leader"),

@@ -134,6 +134,9 @@ pub(crate) fn cluster_problems(cluster: &Cluster, reported: &[u32]) -> Vec<Strin
                 "A replica on node {id} was stopped, because its data differs from the others."
             ));
         }
+        if replicas().any(|replica| replica.has_damaged_rows) {
+            problems.push(format!("A cold file of node {id} is damaged. Its log names the file."));
+        }
         for (resource, kind) in [(node.disk, "disk space"), (node.memory, "memory")] {
             if let Some(free) = resource.filter(|it| it.is_short).map(|it| bytes(it.free_bytes)) {
                 problems.push(format!(

@@ -1,0 +1,157 @@
+//! Finds damaged cold files, and saves what is readable.
+//!
+//! A start reads only the end of each file, so damage can show at any later time. The group then stops its moves and merges, and
+//! serves all rows that it can read. If a command needs a damaged block, the process ends. It first *marks* the file, so that the
+//! next start reads all of it, and refuses the replica instead of meeting the same command again.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::ColdTier;
+use super::file::ColdFile;
+use super::group::{ColdGroup, RunWriter, id_of};
+use super::runs::{ColdRows, MergedEntries};
+use crate::hash::mix;
+use crate::store::files::{self, sync_dir};
+use crate::store::state::checksum::RowSum;
+use crate::store::{damaged, is_damaged, keys};
+
+/// The mark of the file `7` is the empty file `7.suspect`.
+const MARK: &str = "suspect";
+/// A process reads each file once, and again after this time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+
+impl ColdTier {
+    /// Reads one file that is due for a check, and returns its size. A node that restarts often must reach all files too, so
+    /// `seed` decides about their order.
+    pub(crate) fn check_next_file(&self, seed: u64) -> Option<u64> {
+        let is_due = |file: &&Arc<ColdFile>| {
+            file.damage().is_none()
+                && file.checked.lock().is_none_or(|it| it.elapsed() > CHECK_INTERVAL)
+        };
+        let all: Vec<_> = self.groups.iter().map(ColdGroup::rows).collect();
+        let due = all.iter().flat_map(|rows| rows.files()).filter(is_due);
+        let file = Arc::clone(due.min_by_key(|file| mix(seed ^ file.record.id))?);
+        drop(all);
+        // The file remembers its damage.
+        if let Err(error) = file.check()
+            && !is_damaged(&error)
+        {
+            tracing::warn!(path = %file.path().display(), %error, "cannot check a cold file");
+            // Otherwise, the other files would never get their turn.
+            *file.checked.lock() = Some(Instant::now());
+        }
+        Some(file.record.file_bytes)
+    }
+}
+
+impl ColdGroup {
+    /// A part of a sentence that names the known damage.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let of_file = || self.rows().files().find_map(|file| file.damage().map(str::to_owned));
+        self.damage.lock().clone().or_else(of_file)
+    }
+
+    pub(crate) fn report_damage(&self, reason: &str) {
+        self.damage.lock().get_or_insert_with(|| reason.to_owned());
+    }
+
+    /// Whether moves and merges may run.
+    pub(super) fn may_change(&self) -> bool {
+        self.is_checked.load(Ordering::SeqCst) && self.damage().is_none()
+    }
+
+    /// Makes the next start check the files that are known to be damaged.
+    pub(crate) fn mark_damaged_files(&self) -> io::Result<()> {
+        for file in self.rows().files().filter(|file| file.damage().is_some()) {
+            files::create(&file.path().with_extension(MARK))?;
+            sync_dir(&self.folder)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the marked files, and returns the rows. They stay the same until [`ColdGroup::end_check`].
+    ///
+    /// # Errors
+    /// The manifest or a file is damaged.
+    pub(crate) fn begin_check(&self) -> io::Result<Arc<ColdRows>> {
+        let _change = self.stop_moves();
+        let (rows, mut marks) = (self.rows(), self.paths()?);
+        marks.retain(|path| path.extension().is_some_and(|it| it == MARK));
+        let marked: Vec<u64> = marks.iter().filter_map(|path| id_of(path)).collect();
+        let is_marked = |file: &&Arc<ColdFile>| marked.contains(&file.record.id);
+        rows.files().filter(is_marked).try_for_each(|file| file.check())?;
+        self.damage().map_or(Ok(rows), |reason| Err(damaged(reason)))
+    }
+
+    /// Records that the rows have matched their checksum. So the manifest is right, and the other files are useless.
+    pub(crate) fn end_check(&self) -> io::Result<()> {
+        if let Some(change) = self.change_if_used() {
+            // After a crash, the copy of the manifest can still list such files.
+            change.commit(ColdRows::clone(&self.rows()))?;
+            change.remove_unlisted_files()?;
+        }
+        self.is_checked.store(true, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Reads all files, and drops the entries that are unreadable. This is the last resort of a node without a backup.
+    pub(crate) fn drop_damaged_entries(&self) -> io::Result<()> {
+        let change = self.change();
+        let mut rows = ColdRows::clone(&self.rows());
+        let mut has_dropped = false;
+        for run in &mut rows.runs {
+            let mut writer = RunWriter::new(self, &|_| Ok(()));
+            for file in &run.files {
+                match file.check() {
+                    Ok(()) => writer.add_file(file)?,
+                    Err(error) if is_damaged(&error) => {
+                        self.copy_readable_entries(file, &mut writer)?;
+                        has_dropped = true;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            run.files = writer.finish()?;
+        }
+        if let Some(reason) = self.damage.lock().take() {
+            tracing::error!(partition = self.number, reason, "dropped all cold rows");
+        } else if !has_dropped {
+            return Ok(());
+        }
+        rows.live = sum_of_live_rows(&rows)?;
+        for merge in rows.runs.iter_mut().filter_map(|run| run.merge.as_mut()) {
+            merge.expected = None;
+        }
+        change.commit(rows)
+    }
+
+    fn copy_readable_entries(&self, file: &ColdFile, writer: &mut RunWriter<'_>) -> io::Result<()> {
+        let (record, (before, after)) = (&file.record, file.readable_entries());
+        let from = before.last().map_or(&*record.first_key, |entry| &entry.key);
+        let to = after.first().map_or(&*record.last_key, |entry| &entry.key);
+        let lost = record.sum.checksum.keys.saturating_sub((before.len() + after.len()) as u64);
+        tracing::error!(
+            partition = self.number,
+            path = %file.path().display(),
+            records = lost,
+            from = %from.escape_ascii(),
+            to = %to.escape_ascii(),
+            "dropped the unreadable records of a cold file, which lay between these keys"
+        );
+        before.iter().chain(&after).try_for_each(|entry| writer.add(&entry.key, &entry.value))
+    }
+}
+
+fn sum_of_live_rows(rows: &ColdRows) -> io::Result<RowSum> {
+    let mut entries = MergedEntries::new(&rows.runs, &[], keys::STATE_END)?;
+    let mut sum = RowSum::default();
+    while let Some(entry) = entries.next()? {
+        if !entry.value.is_empty() {
+            sum.add(&entry.key, &entry.value);
+        }
+    }
+    Ok(sum)
+}

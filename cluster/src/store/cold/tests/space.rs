@@ -1,0 +1,117 @@
+//! Merges return the space of dead rows, and need little space for that.
+
+use std::cell::Cell;
+use std::io;
+
+use super::*;
+use crate::store::space::DiskSpace as _;
+
+fn live_bytes(replica: &Replica) -> u64 {
+    replica.cold().rows().live().bytes
+}
+
+#[test]
+fn files_stay_close_to_the_live_rows_under_a_steady_retention() {
+    let mut replica = Replica::with(ColdOptions { move_bytes: 64 << 10, ..ON });
+    for first in (0..2400).step_by(40) {
+        replica.put('c', first..first + 40, 1000);
+        replica.delete('c', first.saturating_sub(800)..first.saturating_sub(760));
+        replica.move_rows();
+        replica.merge(Urgency::Busy);
+        let (files, live) = (replica.file_bytes(), live_bytes(&replica));
+        assert!(files < live * 13 / 10, "{files} bytes of files for {live} bytes of rows");
+    }
+    replica.assert_rows();
+}
+
+#[test]
+fn a_merge_of_all_runs_needs_only_the_space_that_it_has_announced() {
+    let mut replica = Replica::new();
+    for remainder in 0..3 {
+        let numbers = (0..3000).filter(|it| it % 3 == remainder);
+        replica.write(numbers.map(|it| (key('c', it), Some(noise(it, 200)))).collect());
+        replica.move_rows();
+    }
+    // The dead rows come last, so the merge frees nothing for a long time.
+    replica.delete('c', 2900..3000);
+    replica.move_rows();
+    let (before, announced) = (replica.file_bytes(), replica.cold().merge_bytes());
+    let largest = Cell::new(0);
+    let measure = |bytes| {
+        largest.set(largest.get().max(replica.file_bytes() + bytes));
+        Ok(())
+    };
+    while replica.cold().merge_step(Urgency::Full, &measure) {}
+    assert!(announced < before / 10, "{announced} of {before}");
+    assert!(largest.get() <= before + announced, "{largest:?}, {before} + {announced}");
+    assert_eq!(replica.cold().rows().dead_bytes(), 0);
+    replica.assert_rows();
+}
+
+#[test]
+fn a_merge_keeps_the_files_that_nothing_overlaps() {
+    let mut replica = Replica::new();
+    for first in [0, 100, 200, 300] {
+        replica.put('c', first..first + 100, 150);
+        replica.move_rows();
+    }
+    let files = replica.files();
+    replica.merge(Urgency::Busy);
+    assert_eq!((replica.cold().rows().run_count(), replica.files()), (1, files));
+}
+
+/// The tree of the library keeps them until it is opened again.
+#[test]
+fn a_merge_that_finds_the_disk_full_leaves_no_files() {
+    let mut replica = Replica::new();
+    for round in 0..4 {
+        replica.put('c', 0..100, 200 + round);
+        replica.move_rows();
+    }
+    let (files, calls) = (replica.files(), Cell::new(0));
+    let fill_up = |_| match calls.replace(calls.get() + 1) {
+        0..3 => Ok(()),
+        _ => Err(io::ErrorKind::StorageFull.into()),
+    };
+    assert!(!replica.cold().merge_step(Urgency::Busy, &fill_up));
+    assert_eq!((calls.get(), replica.files()), (4, files));
+    replica.restart(ON).assert_rows();
+}
+
+#[test]
+fn a_single_purged_row_leaves_the_disk_after_a_week_or_on_request() {
+    let age = |replica: &Replica| {
+        let mut rows = super::super::ColdRows::clone(&replica.cold().rows());
+        *rows.first_death.as_mut().unwrap() -= 8 * 24 * 3600;
+        replica.cold().change().commit(rows).unwrap();
+    };
+    let request = |replica: &Replica| replica.cold().request_merge_of_all();
+    let mut replica = Replica::new();
+    replica.put('c', 0..300, 100);
+    replica.move_rows();
+    for (number, trigger) in (7..).zip([&age as &dyn Fn(&Replica), &request]) {
+        let is_on_disk = |replica: &Replica| {
+            let (value, files) = (noise(number, 100), replica.files().into_iter());
+            let part = &value[20..80];
+            files.flat_map(fs::read).any(|file| file.windows(part.len()).any(|it| it == part))
+        };
+        replica.delete('c', number..number + 1);
+        replica.move_rows();
+        replica.merge(Urgency::Busy);
+        assert!(is_on_disk(&replica));
+        trigger(&replica);
+        replica.merge(Urgency::Busy);
+        assert!(!is_on_disk(&replica));
+    }
+}
+
+#[test]
+fn a_purge_just_before_a_restart_still_returns_its_space() {
+    let mut replica = Replica::with(ColdOptions { move_bytes: 4 << 20, ..ON });
+    replica.put('c', 0..2000, 1000);
+    replica.move_rows();
+    replica.delete('c', 0..2000);
+    let replica = replica.restart(ColdOptions { move_bytes: 4 << 20, ..ON });
+    while replica.engine.compact(Urgency::Idle).unwrap() {}
+    assert_eq!(replica.file_bytes(), 0);
+}

@@ -1,0 +1,98 @@
+//! The rows that a reader sees: the stored ones, merged with the buffered changes.
+
+use std::cell::Cell;
+use std::io;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::overlay::scan_under;
+use super::packing::{INLINE_LIMIT, is_chunked};
+use super::rows::{StateRows, WriteBuffer};
+use crate::machine::Rows;
+use crate::store::{is_damaged, keys};
+
+pub(super) struct BufferedRows<'a> {
+    pub(super) rows: &'a StateRows,
+    pub(super) buffer: &'a WriteBuffer,
+    /// Is there if the reader can do without its result.
+    pub(super) has_met_damage: Option<&'a Cell<bool>>,
+}
+
+impl BufferedRows<'_> {
+    /// Reports a read error as a storage fault, because a state machine cannot handle read errors. If the engine is
+    /// closed, returns no rows and reports no fault.
+    fn report_fault<T: Default>(&self, result: io::Result<T>) -> T {
+        result.unwrap_or_else(|error| {
+            let is_cold_damage = is_damaged(&error) && self.rows.cold_damage().is_some();
+            match self.has_met_damage {
+                Some(has_met_damage) if is_cold_damage => has_met_damage.set(true),
+                _ => self.rows.report_unless_closed("read", &error),
+            }
+            T::default()
+        })
+    }
+
+    /// The stored key up to which a scan may look for the first row after its range. It must not enter a table with cold rows for
+    /// this, because that would read a file, and any number of dead entries.
+    fn end_of_look_ahead(&self, from: &[u8], to: &[u8]) -> Vec<u8> {
+        let cold = self.rows.engine.cold(self.rows.space);
+        match cold.and_then(|cold| cold.rows().next_cold_key(from)) {
+            Some(key) if key[0] == keys::ROW => key.max(keys::row(to)),
+            _ => vec![keys::ROW_CHUNK],
+        }
+    }
+
+    /// Scans the rows in the engine, unless an earlier scan has shown that the range is empty.
+    fn scan_stored(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> io::Result<()> {
+        let (rows, read_cache) = (self.rows, &self.buffer.read_cache);
+        if read_cache.lock().end_of_empty_range(from).is_some_and(|end| to <= end) {
+            return Ok(());
+        }
+        // The scan looks one row beyond `to`, because that row ends the empty range.
+        let (mut first, start) = (None, keys::row(from));
+        let limit = self.end_of_look_ahead(&start, to);
+        rows.engine.scan(rows.space, &start, &limit, &mut |key, stored| {
+            let key = &key[1..];
+            first.get_or_insert_with(|| key.to_vec());
+            if key >= to {
+                return Ok(ControlFlow::Break(()));
+            }
+            // The buffer replaces this row, and a concurrent flush may be deleting its chunks.
+            if is_chunked(stored) && self.buffer.changes.contains_key(key) {
+                return Ok(ControlFlow::Continue(()));
+            }
+            rows.visit_stored(key, stored, visit)
+        })?;
+        let end = first.as_deref().or_else(|| limit.strip_prefix(&[keys::ROW])).unwrap_or(&[0xff]);
+        if to <= end {
+            read_cache.lock().add_empty_range(from, end);
+        }
+        Ok(())
+    }
+}
+
+impl Rows for BufferedRows<'_> {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        let WriteBuffer { changes, read_cache, .. } = self.buffer;
+        if let Some(value) = changes.get(key).cloned().or_else(|| read_cache.lock().get(key)) {
+            return value;
+        }
+        self.report_fault(self.rows.get_stored(key).inspect(|value| {
+            if value.as_ref().is_none_or(|value| value.len() <= INLINE_LIMIT) {
+                read_cache.lock().add_value(key, value.clone());
+            }
+        }))
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) {
+        scan_under(&self.buffer.changes, from, to, visit, |visit| {
+            self.report_fault(self.scan_stored(from, to, visit));
+        });
+    }
+}

@@ -1,0 +1,155 @@
+//! A flipped bit in a cold file. A start does not see it, because it reads only the end of each file.
+
+use durahub_proto::wire;
+use harness::wait::{output, until, until_time};
+use tonic::Code;
+
+use super::*;
+
+const DAMAGED: &str = "durahub_store_damaged_partitions";
+const VICTIM: &str = "order-7";
+
+/// Damages each block that has the input of [`VICTIM`]. Returns one of their files.
+fn flip_bit(data: &Path) -> PathBuf {
+    let found = files_with_input(data, VICTIM);
+    for (path, position) in &found {
+        let mut bytes = std::fs::read(path).unwrap();
+        bytes[*position] ^= 1;
+        std::fs::write(path, bytes).unwrap();
+    }
+    found[0].0.clone()
+}
+
+async fn read(client: &Client, id: &str) -> Result<bool, tonic::Status> {
+    let request = wire::GetInstanceRequest { instance_id: id.into(), get_inputs_and_outputs: true };
+    Ok(client.rpc().get_instance(request).await?.into_inner().exists)
+}
+
+async fn wait_for_alert(server: &TestServer) {
+    until("the node reports the damage", async || server.metric(DAMAGED).await == 1.0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_node_serves_until_a_command_needs_the_block_and_has_a_last_resort() {
+    let mut server = TestServer::start_with(single_node(1)).await;
+    let data = server.data_dir();
+    run_orders(&server.client()).await;
+    compact(&server, 1);
+    server.terminate().await;
+    flip_bit(&data);
+    server.restart().await;
+    wait_for_alert(&server).await;
+    server.wait_for_log("some cold rows are damaged").await;
+
+    let client = server.client();
+    let refused = read(&client, VICTIM).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Internal);
+    assert!(refused.message().contains("docs/recovery.md#damaged-data"), "{refused:?}");
+    assert!(read(&client, "order-100").await.unwrap());
+    client.start("new", "Order", "").await;
+    let backups = data.with_file_name("backups").display().to_string();
+    let backup = durahub(&server, &["backup", "--to", &backups]);
+    let error = String::from_utf8_lossy(&backup.stderr);
+    assert!(!backup.status.success() && error.contains("is damaged"), "{error}");
+    server.assert_runs("got a command for the damaged rows");
+
+    durahub(&server, &["instance", "purge", VICTIM]);
+    assert_eq!(server.ended().await.code(), Some(74));
+    let refused = output(&mut server.command());
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(78) && error.contains("is damaged"), "{error}");
+
+    std::fs::remove_file(data.join("sled/log-ends")).unwrap();
+    server.restart().await;
+    assert!(server.log().contains("dropped the unreadable records of a cold file"));
+    assert!(!server.log().contains(&input(VICTIM)[100..160]), "a payload was logged");
+    let (client, mut left) = (server.client(), 0);
+    for id in ids() {
+        left += usize::from(read(&client, &id).await.unwrap());
+    }
+    assert!((ORDERS - 10..ORDERS).contains(&left), "{left} orders are left");
+    assert!(read(&client, "new").await.unwrap());
+    assert_succeeded(&durahub(&server, &["backup", "--to", &backups]));
+    assert_succeeded(&durahub(&server, &["instance", "purge", "--all"]));
+    server.restart().await;
+    assert_eq!(server.metric(DAMAGED).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_start_after_a_restore_drops_no_damaged_rows() {
+    let original = TestServer::start_with(single_node(1)).await;
+    run_orders(&original.client()).await;
+    let backups = original.data_dir().with_file_name("backups").display().to_string();
+    assert_succeeded(&durahub(&original, &["backup", "--to", &backups]));
+
+    let mut server = restore(&backups, single_node(1), None);
+    flip_bit(&server.data_dir());
+    server.restart().await;
+    assert!(!server.log().contains("dropped"), "{}", server.log());
+    wait_for_alert(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_waits_instead_of_ending_the_node() {
+    let mut options = single_node(1);
+    options.env.push(("DURAHUB_LOG_LEVEL".into(), "info,durahub::leader::retention=debug".into()));
+    let mut server = TestServer::start_with(options).await;
+    run_orders(&server.client()).await;
+    compact(&server, 1);
+    server.terminate().await;
+    flip_bit(&server.data_dir());
+    server.restart().await;
+    wait_for_alert(&server).await;
+    assert_succeeded(&durahub(&server, &["hub", "set", "default", "--keep-completed=1s"]));
+    server.wait_for_log("the rows cannot be read").await;
+    server.client().start("new", "Order", "").await;
+}
+
+async fn cluster_with_cold_orders() -> Cluster {
+    let mut cluster = prepare_cluster().await;
+    cluster.start_members_balanced().await;
+    run_orders(&cluster.client(1)).await;
+    for id in 1..=3 {
+        until("the folder has the new format", async || format_of(&cluster.data(id)) == 8).await;
+        compact(cluster.node(id), id);
+    }
+    cluster
+}
+
+async fn damage(cluster: &mut Cluster, id: u64) -> PathBuf {
+    cluster.terminate(id).await;
+    let file = flip_bit(&cluster.data(id));
+    cluster.restart(id).await;
+    file
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_replaces_a_damaged_replica() {
+    let mut cluster = cluster_with_cold_orders().await;
+    let file = damage(&mut cluster, 3).await;
+    let is_replaced = async || cluster.snapshots(3) > 0;
+    until_time(CLUSTER_LIMIT, "node 3 has a new replica", is_replaced).await;
+    assert!(!file.exists());
+    assert_node_has_orders(&cluster, 3).await;
+    assert_eq!(cluster.node(3).metric(DAMAGED).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_replica_runs_as_long_as_the_quorum_needs_it() {
+    let mut cluster = cluster_with_cold_orders().await;
+    cluster.terminate(1).await;
+    damage(&mut cluster, 3).await;
+    wait_for_alert(cluster.node(3)).await;
+    // The node decides once a second.
+    for number in 0..30 {
+        cluster.client(2).start(&format!("new-{number}"), "Order", "").await;
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert!(!cluster.log_text(3).contains("the node replaces it"));
+    let replica = &cluster.printed_status(2)["partitions"][1]["replicas"][2];
+    assert!(replica["node"] == 3 && replica["hasDamagedRows"] == true, "{replica}");
+
+    cluster.restart(1).await;
+    until_time(CLUSTER_LIMIT, "node 3 has a new replica", async || cluster.snapshots(3) > 0).await;
+    assert_has_orders(&cluster.client(3)).await;
+}

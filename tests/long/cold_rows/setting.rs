@@ -1,0 +1,139 @@
+//! Turning the setting on and off, and the ways on which rows reach a new data folder.
+
+use harness::server::previous_binary;
+use harness::wait::{until, until_time};
+
+use super::*;
+
+const COLD_BYTES: &str = "durahub_store_cold_bytes";
+
+fn without_setting(mut options: ServerOptions) -> ServerOptions {
+    options.env.retain(|(name, _)| name != "DURAHUB_STORAGE_COLD_ROWS");
+    options
+}
+
+fn plain() -> ServerOptions {
+    without_setting(single_node(2))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_rows_move_and_stay_readable_until_their_purge() {
+    let mut server = TestServer::start_with(plain()).await;
+    let data = server.data_dir();
+    run_orders(&server.client()).await;
+    compact(&server, 1);
+    assert_eq!((format_of(&data), cold_files(&data)), (7, Vec::new()));
+
+    server.set_options(single_node(2));
+    server.restart().await;
+    until("the folder has the new format", async || format_of(&data) == 8).await;
+    compact(&server, 1);
+    let file_bytes: u64 = cold_files(&data).iter().map(|it| it.metadata().unwrap().len()).sum();
+    assert!(file_bytes > (ORDERS * INPUT_BYTES) as u64, "{file_bytes}");
+    assert_eq!(server.metric(COLD_BYTES).await, file_bytes as f64);
+    assert!(server.metric("durahub_store_size_bytes").await > file_bytes as f64);
+
+    server.set_options(plain());
+    server.restart().await;
+    assert_has_orders(&server.client()).await;
+    assert_succeeded(&durahub(&server, &["instance", "purge", "--all"]));
+    compact(&server, 1);
+    assert_eq!(cold_files(&data), Vec::<PathBuf>::new());
+    server.restart().await;
+    assert!(server.client().get("order-0").await.is_none());
+    assert_eq!(server.metric(COLD_BYTES).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_writes_cold_files_only_with_the_setting() {
+    let original = TestServer::start_with(single_node(2)).await;
+    run_orders(&original.client()).await;
+    compact(&original, 1);
+    let backups = original.data_dir().with_file_name("backups").display().to_string();
+    assert_succeeded(&durahub(&original, &["backup", "--to", &backups]));
+
+    for (options, partitions, format) in
+        [(single_node(2), None, 8), (single_node(3), Some(3), 8), (plain(), None, 7)]
+    {
+        let mut server = restore(&backups, options, partitions);
+        let data = server.data_dir();
+        assert_eq!(format_of(&data), format);
+        assert_eq!(files_with_input(&data, "order-0").is_empty(), format == 7);
+        server.restart().await;
+        assert_has_orders(&server.client()).await;
+    }
+}
+
+/// Runs the orders while a node is down, and until the others have purged the entries that it lacks.
+async fn get_orders_by_snapshot(cluster: &mut Cluster, id: u64) {
+    cluster.terminate(id).await;
+    let others = cluster.running();
+    run_orders(&cluster.client(others[0])).await;
+    let status = cluster.status(others[0]).await;
+    let applied = status.groups[1].replicas.iter().filter_map(|it| it.applied_index).min();
+    for other in others {
+        let has_purged = async || {
+            compact(cluster.node(other), other);
+            cluster.purged_index(other, 1) >= applied
+        };
+        until_time(CLUSTER_LIMIT, "the log is purged", has_purged).await;
+    }
+    cluster.restart(id).await;
+    until_time(CLUSTER_LIMIT, "the node has a snapshot", async || cluster.snapshots(id) > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_becomes_cold_files_only_on_a_node_with_the_setting() {
+    let mut cluster = prepare_cluster().await;
+    *cluster.options_mut(2) = without_setting(cluster.options_mut(2).clone());
+    cluster.start_members_balanced().await;
+    for id in [1, 3] {
+        until("the folder has the new format", async || format_of(&cluster.data(id)) == 8).await;
+    }
+    for (id, has_cold_files) in [(2, false), (3, true)] {
+        get_orders_by_snapshot(&mut cluster, id).await;
+        assert_eq!(!files_with_input(&cluster.data(id), "order-0").is_empty(), has_cold_files);
+    }
+    assert_eq!(format_of(&cluster.data(2)), 7);
+    assert_node_has_orders(&cluster, 3).await;
+    assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn no_row_moves_while_a_node_has_the_previous_version() {
+    let mut cluster = prepare_cluster().await;
+    let with_setting = [1, 2, 3].map(|id| cluster.options_mut(id).clone());
+    let previous = with_setting
+        .clone()
+        .map(|it| ServerOptions { program: Some(previous_binary()), ..without_setting(it) });
+    *cluster.options_mut(3) = previous[2].clone();
+    cluster.start_members_balanced().await;
+
+    // Node 1 gets its rows from a snapshot, and node 2 from its log.
+    get_orders_by_snapshot(&mut cluster, 1).await;
+    compact(cluster.node(1), 1);
+    for id in [1, 2] {
+        assert!(!cluster.data(id).join("cold").exists(), "node {id}");
+    }
+
+    // Node 1 is rolled back, and then all nodes are upgraded.
+    for (id, options) in [(1, &previous[0]), (3, &with_setting[2]), (1, &with_setting[0])] {
+        cluster.terminate(id).await;
+        *cluster.options_mut(id) = options.clone();
+        cluster.restart(id).await;
+        assert_has_orders(&cluster.client(id)).await;
+    }
+    for id in 1..=3 {
+        let data = cluster.data(id);
+        until("the folder has the new format", async || format_of(&data) == 8).await;
+        compact(cluster.node(id), id);
+        assert!(!files_with_input(&data, "order-0").is_empty(), "node {id}");
+    }
+    assert_has_orders(&cluster.client(1)).await;
+
+    cluster.terminate(1).await;
+    *cluster.options_mut(1) = previous[0].clone();
+    let (code, log) = cluster.start_refused(1).await;
+    assert!(code == Some(78) && log.contains("format 8"), "{log}");
+}
