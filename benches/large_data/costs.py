@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import signal
 import sys
 import time
 import urllib.parse
@@ -28,14 +29,15 @@ def writes(node: Node, count: int) -> Figures:
     yield "estimated memory of the rows, MiB", node.metric("durahub_store_memory_bytes") / MIB
 
 
-def restart(node: Node) -> Figures:
-    node.stop()
+def restart(node: Node, title: str, how: signal.Signals) -> Figures:
+    node.stop(how)
     node.peak_mib = 0
     node.start()
     cost = node.total_cost()
-    yield "start: seconds", cost.seconds
-    yield "start: read, MiB", cost.read_bytes / MIB
-    yield "start: memory, MiB", cost.peak_mib
+    yield f"{title}: seconds", cost.seconds
+    yield f"{title}: CPU, s", cost.cpu_seconds
+    yield f"{title}: read, MiB", cost.read_bytes / MIB
+    yield f"{title}: memory, MiB", cost.peak_mib
 
 
 def read_pages(node: Node, route: str, words: str) -> int:
@@ -103,7 +105,14 @@ def run(setup: Setup, only_writes: bool) -> None:
     for next_node, size in enumerate(sizes, start=2):
         measured = size // 10
         node.add_orders(max(1, size - measured - read_pages(node, "count", "")))
-        steps = [writes(node, measured), searches(node), restart(node), backup(node), follower(node, next_node)]
+        steps = [
+            writes(node, measured),
+            restart(node, "start after a kill", signal.SIGKILL),
+            searches(node),
+            restart(node, "start", signal.SIGTERM),
+            backup(node),
+            follower(node, next_node),
+        ]
         for step in steps[:1] if only_writes else steps:
             for title, value in step:
                 print(f"{size} instances, {title}: {value:.2f}", file=sys.stderr)
