@@ -1,5 +1,6 @@
 //! Turning the setting on and off, and the ways on which rows reach a new data folder.
 
+use harness::actions::start_child;
 use harness::server::previous_binary;
 use harness::wait::{until, until_time};
 
@@ -42,6 +43,31 @@ async fn existing_rows_move_and_stay_readable_until_their_purge() {
     server.restart().await;
     assert!(server.client().get("order-0").await.is_none());
     assert_eq!(server.metric(COLD_BYTES).await, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ended_children_need_no_memory() {
+    const CHILDREN: i32 = 1000;
+    let mut options = plain();
+    options.use_cold_rows(32 << 20);
+    let server = TestServer::start_with(options).await;
+    let program = Program::new().orchestrator("Child", |_| vec![complete(1, "")]).orchestrator(
+        "Parent",
+        |history| match (1..=CHILDREN).all(|it| history.result(it).is_some()) {
+            true => vec![complete(CHILDREN + 1, "")],
+            false => (1..=CHILDREN)
+                .map(|it| start_child(it, &format!("child-{it}"), "Child", ""))
+                .collect(),
+        },
+    );
+    let client = server.client();
+    let _worker = program.run(&client, WorkerOptions::default());
+    client.start("parent", "Parent", "").await;
+    client.output("parent").await;
+    compact(&server, 1);
+    // One key in the database counts as 48 bytes.
+    let bytes = server.metric("durahub_store_memory_bytes").await;
+    assert!(bytes < f64::from(24 * CHILDREN), "{bytes}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

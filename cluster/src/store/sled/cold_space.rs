@@ -5,6 +5,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::SledEngine;
+use super::database::Sharing;
+use super::folders::shard_of;
 use crate::store::KeySpace;
 use crate::store::cold::ColdGroup;
 use crate::store::space::{DiskSpace as _, RowTotals, Urgency};
@@ -37,10 +39,20 @@ impl SledEngine {
         if group.rows().run_count() > MAX_RUNS {
             return Merged::TooLittle;
         }
-        if matches!(urgency, Urgency::Busy | Urgency::Idle) {
+        if matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late() {
             std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
         }
         Merged::Step
+    }
+
+    /// Whether rows arrive faster than moves with pauses take them away. The database would then grow, and with it the time of
+    /// the next start. The first move of a group does not count, because it can have gigabytes.
+    pub(super) fn are_moves_late(&self) -> bool {
+        let mut groups = self.cold.groups().iter().filter(|it| it.rows().run_count() > 0);
+        groups.any(|group| {
+            let usage = self.usage(shard_of(group.number()), Sharing::OneShard);
+            usage.is_some_and(|it| it.is_move_late())
+        })
     }
 
     /// Drops all dead entries of the cold files. This can take an hour, so moves run in between.

@@ -164,7 +164,8 @@ impl SledEngine {
         let has_failed = (0..self.shards.len()).any(|shard| self.space.has_just_failed(shard));
         match self.best_shard(urgency, disk) {
             Some(shard) => {
-                self.compact_own(&mut self.folders.lock(), shard, !is_short).map(|()| true)
+                let is_slow = !is_short && !self.are_moves_late();
+                self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
             }
             None if has_failed || self.shared_bytes().is_none() || self.obstacle().is_some() => {
                 *self.space.smallest_split.lock() = None;

@@ -67,6 +67,12 @@ impl Usage {
             }
     }
 
+    /// Whether the shard has grown by a further quarter since its move became due.
+    pub(super) fn is_move_late(&self) -> bool {
+        let due_bytes = self.move_bytes.map(|bytes| bytes + self.history.compacted_bytes);
+        due_bytes.is_some_and(|bytes| self.gain() > bytes + bytes / 4)
+    }
+
     /// The history of a shard that was just compacted.
     pub(super) fn new_history(&self) -> SizeHistory {
         let remaining_bytes = self.file_bytes.saturating_sub(copy_bytes(self.rows));
@@ -102,19 +108,28 @@ mod tests {
         all.into_iter().filter(|urgency| usage.is_worthwhile(*urgency)).collect()
     }
 
+    /// All sizes are in MiB.
+    fn with_cold_rows(file: u64, compacted: u64, deleted: u64) -> Usage {
+        let rows = RowTotals { keys: 0, bytes: 9000 << 20 };
+        let peak_bytes = rows.bytes + (deleted << 20);
+        let history =
+            SizeHistory { peak_bytes, remaining_bytes: 0, compacted_bytes: compacted << 20 };
+        Usage { file_bytes: file << 20, rows, history, move_bytes: Some(32 << 20) }
+    }
+
     #[test]
     fn a_busy_node_moves_rows_when_their_size_justifies_the_copy_of_the_hot_ones() {
-        let moves = |file: u64, compacted: u64, deleted: u64| {
-            let rows = RowTotals { keys: 0, bytes: 9000 << 20 };
-            let peak_bytes = rows.bytes + (deleted << 20);
-            let history =
-                SizeHistory { peak_bytes, remaining_bytes: 0, compacted_bytes: compacted << 20 };
-            let usage = Usage { file_bytes: file << 20, rows, history, move_bytes: Some(32 << 20) };
-            usage.is_worthwhile(Urgency::Busy)
+        let moves = |file, compacted, deleted| {
+            with_cold_rows(file, compacted, deleted).is_worthwhile(Urgency::Busy)
         };
         assert_eq!([moves(34, 1, 0), moves(35, 1, 0)], [false, true]);
         assert_eq!([moves(232, 100, 0), moves(233, 100, 0)], [false, true]);
         assert!(moves(2, 1, 34), "small tombstones can stand for large rows");
+    }
+
+    #[test]
+    fn a_move_is_late_after_a_further_quarter() {
+        assert_eq!([58, 59].map(|file| with_cold_rows(file, 8, 0).is_move_late()), [false, true]);
     }
 
     #[test]
