@@ -161,5 +161,5 @@ async fn no_row_moves_while_a_node_has_the_previous_version() {
     cluster.terminate(1).await;
     *cluster.options_mut(1) = previous[0].clone();
     let (code, log) = cluster.start_refused(1).await;
-    assert!(code == Some(78) && log.contains("format 8"), "{log}");
+    assert!(code == Some(1) && log.contains("format 8"), "{log}");
 }
