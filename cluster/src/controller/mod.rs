@@ -312,6 +312,7 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
                 is_catching_up: own.growing,
                 is_quarantined: own.quarantined,
                 is_damaged: own.damaged,
+                has_damaged_rows: own.has_damaged_rows,
             };
             Some((*node, replica))
         });

@@ -250,12 +250,7 @@ impl Node {
         ];
         metrics::DAMAGED_PARTITIONS.set(0.0);
         if engine.cold_tier().is_some_and(|cold| cold.groups().iter().any(ColdGroup::is_wanted)) {
-            let damage = LateDamage {
-                engine: Arc::clone(&engine),
-                groups: Arc::clone(&groups),
-                metadata: Arc::clone(&metadata),
-                reports: Arc::clone(&reports),
-            };
+            let damage = LateDamage { engine: Arc::clone(&engine), groups: Arc::clone(&groups) };
             tasks.push(tokio::spawn(damage.watch(session)));
         }
         if options.archives_logs {

@@ -43,7 +43,7 @@ impl Dispatcher {
         }
         let options = self.item_options(&to, expected);
         let limits = self.limiter.limits_of(hub);
-        let found = partition.read_stale(|rows| {
+        let found = partition.try_read_stale(|rows| {
             // The queue learns of a freeze a moment after the partition.
             if read::hub_frozen(&EngineView(rows), hub) {
                 return Err(HeldBack);
@@ -54,6 +54,11 @@ impl Dispatcher {
             let caller = item.as_ref().and_then(|item| read_http_caller(rows, item));
             Ok((item, limited, caller))
         });
+        // The item needs a damaged file, or the replica has just left this node. The other items need not wait for it.
+        let Some(found) = found else {
+            self.end_delivery(hub, &to, Cause::DEFERRED);
+            return Ok(());
+        };
         let (item, limited, caller) =
             found.inspect_err(|_| self.end_delivery(hub, &to, Cause::DEFERRED))?;
         if let Some(caller) = caller

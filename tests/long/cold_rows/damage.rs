@@ -1,6 +1,9 @@
 //! A flipped bit in a cold file. A start does not see it, because it reads only the end of each file.
 
+use std::time::Duration;
+
 use durahub_proto::wire;
+use harness::Worker;
 use harness::wait::{output, until, until_time};
 use tonic::Code;
 
@@ -105,6 +108,39 @@ async fn retention_waits_instead_of_ending_the_node() {
     server.client().start("new", "Order", "").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn turn_with_a_damaged_history_waits_while_other_work_runs() {
+    let mut server = TestServer::start_with(single_node(1)).await;
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    client.start("sleeper", "Order", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![]).await;
+    // The events before and after it keep other rows out of the damaged block.
+    for id in (2..12).map(|number| format!("order-{number}")) {
+        client.raise("sleeper", "item", &input(&id)).await;
+        let turn = worker.next_turn().await;
+        worker.complete_turn(&turn, vec![]).await;
+    }
+    drop(worker);
+    compact(&server, 1);
+    server.terminate().await;
+    flip_bit(&server.data_dir());
+    server.restart().await;
+
+    let client = server.client();
+    let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
+    client.raise("sleeper", "paid", "").await;
+    client.start("new", "Order", "").await;
+    let turn = worker.next_turn().await;
+    assert_eq!(turn.request.instance_id, "new");
+    worker.complete_turn(&turn, vec![complete(1, "shipped")]).await;
+    assert_eq!(client.output("new").await, "shipped");
+    // The dispatcher tries again after a second.
+    worker.expect_nothing(Duration::from_secs(2)).await;
+    server.assert_runs("has read a damaged history");
+}
+
 async fn cluster_with_cold_orders() -> Cluster {
     let mut cluster = prepare_cluster().await;
     cluster.start_members_balanced().await;
@@ -140,16 +176,36 @@ async fn damaged_replica_runs_as_long_as_the_quorum_needs_it() {
     cluster.terminate(1).await;
     damage(&mut cluster, 3).await;
     wait_for_alert(cluster.node(3)).await;
-    // The node decides once a second.
+    // The controller has several turns meanwhile.
     for number in 0..30 {
         cluster.client(2).start(&format!("new-{number}"), "Order", "").await;
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(!cluster.log_text(3).contains("the node replaces it"));
+    assert!(!cluster.log_text(3).contains("removed the replica"));
     let replica = &cluster.printed_status(2)["partitions"][1]["replicas"][2];
     assert!(replica["node"] == 3 && replica["hasDamagedRows"] == true, "{replica}");
 
     cluster.restart(1).await;
     until_time(CLUSTER_LIMIT, "node 3 has a new replica", async || cluster.snapshots(3) > 0).await;
     assert_has_orders(&cluster.client(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_replaces_two_damaged_replicas_one_after_the_other() {
+    let mut cluster = cluster_with_cold_orders().await;
+    // Without node 1, the others have no quorum for a replacement.
+    cluster.terminate(1).await;
+    for id in [2, 3] {
+        damage(&mut cluster, id).await;
+        wait_for_alert(cluster.node(id)).await;
+    }
+    cluster.restart(1).await;
+    for id in [2, 3] {
+        let is_replaced = async || cluster.snapshots(id) > 0;
+        until_time(CLUSTER_LIMIT, format!("node {id} has a new replica"), is_replaced).await;
+    }
+    for id in [2, 3] {
+        assert_node_has_orders(&cluster, id).await;
+        assert_eq!(cluster.node(id).metric(DAMAGED).await, 0.0);
+    }
 }

@@ -8,10 +8,11 @@
 //! 1. Finish a change of voters that was interrupted.
 //! 2. Move leaders away from nodes that are draining, leaving the cluster, slow, or short of disk or memory. The new leader
 //!    must be on an active node with enough disk and memory. If there is no such node, the leader of a draining or
-//!    leaving node may also move to an active node that is short of disk or memory.
+//!    leaving node may also move to an active node that is short of disk or memory. So may a leader with damaged rows.
 //! 3. Add each node to the metadata group, at least as a learner.
 //! 4. Give votes to replicas so that each partition has enough voters, in different zones and evenly on all nodes. Only
-//!    replicas that have caught up get a vote. A node whose replica was damaged loses its vote.
+//!    replicas that have caught up get a vote. A node whose replica was damaged loses its vote. So does a running replica
+//!    with damaged rows, if the group can do without it.
 //! 5. Move a leader without a vote to a node with a vote.
 //! 6. Remove learners that are not needed. Delete replicas on nodes that are not members of the group. Remove leaving
 //!    nodes that are in no group any more.
@@ -108,6 +109,8 @@ pub(crate) struct LocalReplica {
     pub(crate) is_quarantined: bool,
     /// True if the stored data of the replica is damaged. Its node accepts a new replica, which replaces this one.
     pub(crate) is_damaged: bool,
+    /// True if the replica runs and votes, but cannot read some of its cold rows.
+    pub(crate) has_damaged_rows: bool,
 }
 
 impl GroupView {
@@ -120,14 +123,20 @@ impl GroupView {
         self.replicas.get(&node).is_some_and(|replica| replica.is_damaged)
     }
 
+    fn has_damaged_rows(&self, node: u64) -> bool {
+        self.replicas.get(&node).is_some_and(|replica| replica.has_damaged_rows)
+    }
+
     /// Whether the replica on `node` may get a vote.
     fn has_caught_up(&self, node: u64) -> bool {
-        let cannot_vote = self
-            .replicas
-            .get(&node)
-            .is_some_and(|replica| replica.is_catching_up || replica.is_quarantined);
-        let is_close = self.lag.get(&node).is_some_and(|lag| *lag <= CAUGHT_UP_LAG);
-        self.leader == Some(node) || (is_close && !cannot_vote)
+        let cannot_vote = self.replicas.get(&node).is_some_and(|replica| {
+            replica.is_catching_up || replica.is_quarantined || replica.has_damaged_rows
+        });
+        self.leader == Some(node) || (self.is_close_to_leader(node) && !cannot_vote)
+    }
+
+    fn is_close_to_leader(&self, node: u64) -> bool {
+        self.leader == Some(node) || self.lag.get(&node).is_some_and(|lag| *lag <= CAUGHT_UP_LAG)
     }
 }
 
@@ -249,6 +258,7 @@ pub(crate) fn next_step(view: &ClusterView) -> Option<Step> {
         .or_else(|| first(move_leader_off_node))
         .or_else(|| first(add_metadata_replica))
         .or_else(|| first(place_votes))
+        .or_else(|| first(take_vote_from_damaged_rows))
         .or_else(|| first(move_vote))
         .or_else(|| first(move_leader_without_vote))
         .or_else(|| first(remove_learner))
@@ -315,6 +325,26 @@ fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     // A new cluster of five has five voters everywhere. If it kept two that are down, the partition would stand still.
     let has_quorum = 2 * voters.iter().filter(|it| view.is_reachable(**it)).count() > voters.len();
     (voters != group.voters && has_quorum).then_some(Step::SetVoters { group: id, voters })
+}
+
+/// Turns one voter with damaged rows into a learner, which later steps replace by a copy from the leader.
+///
+/// Say that two of three replicas have damaged rows. Both still vote, and the group needs one of them. So the second one waits
+/// until the first one is replaced.
+fn take_vote_from_damaged_rows(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
+    let damaged = *group.voters.iter().find(|voter| group.has_damaged_rows(**voter))?;
+    if group.has_damaged_rows(group.leader?) || group.voters.len() < view.target_votes() {
+        return None;
+    }
+    let mut voters = group.voters.clone();
+    voters.remove(&damaged);
+    let is_working = |voter: &&u64| {
+        let is_active = view.nodes.get(voter).is_some_and(|it| it.state == MemberState::Active);
+        let runs = group.replicas.get(voter).is_some_and(|replica| !replica.is_quarantined);
+        is_active && runs && group.is_close_to_leader(**voter)
+    };
+    let has_quorum = 2 * voters.iter().filter(is_working).count() > group.voters.len();
+    has_quorum.then_some(Step::SetVoters { group: id, voters })
 }
 
 /// Returns the best replica for a new vote. The replica must have caught up. The planner prefers the zone with the
@@ -430,7 +460,7 @@ fn remove_learner(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step
     let mut is_wanted = |node: u64| {
         let is_short = view.nodes.get(&node).is_some_and(|node| node.is_short);
         // A learner without a working replica is removed from the group. A later step can add the learner again.
-        if group.replicas.get(&node).is_none_or(|replica| replica.is_quarantined) {
+        if group.replicas.get(&node).is_none_or(|it| it.is_quarantined || it.has_damaged_rows) {
             return false;
         }
         if missing > 0 && (!is_short || group.has_caught_up(node)) {
@@ -557,14 +587,12 @@ fn leader_counts(view: &ClusterView) -> BTreeMap<u64, usize> {
 
 fn move_leader_off_node(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     let leader = view.nodes.get(&group.leader?);
-    if leader.is_some_and(NodeView::may_lead) {
+    let has_damaged_rows = group.has_damaged_rows(group.leader?);
+    if leader.is_some_and(NodeView::may_lead) && !has_damaged_rows {
         return None;
     }
-    replacement_leader(
-        view,
-        (id, group),
-        leader.is_none_or(|node| node.state != MemberState::Active),
-    )
+    let is_inactive = leader.is_none_or(|node| node.state != MemberState::Active);
+    replacement_leader(view, (id, group), is_inactive || has_damaged_rows)
 }
 
 /// Moves the leader of a group from a node without a vote to a node with a vote. Raft allows a leader without a vote,

@@ -7,9 +7,10 @@ const VOTING_REPLICA: LocalReplica = LocalReplica {
     is_catching_up: false,
     is_quarantined: false,
     is_damaged: false,
+    has_damaged_rows: false,
 };
 const DAMAGED_REPLICA: LocalReplica =
-    LocalReplica { begun: None, is_catching_up: false, is_quarantined: true, is_damaged: true };
+    LocalReplica { begun: None, is_quarantined: true, is_damaged: true, ..VOTING_REPLICA };
 
 fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> ClusterView {
     let nodes = nodes.iter().map(|(id, zone, state)| {
@@ -177,6 +178,50 @@ fn a_damaged_replica_is_replaced() {
         assert!(positions.is_sorted() && positions[0].is_some(), "{steps:?}");
     }
     assert_placed(&view, 3);
+}
+
+/// Node 2 leads the partition.
+fn view_with_damaged_rows(damaged: &[u64]) -> ClusterView {
+    let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 2, &[1, 2, 3]);
+    let replicas = &mut view.groups.get_mut(&1).unwrap().replicas;
+    damaged.iter().for_each(|node| replicas.get_mut(node).unwrap().has_damaged_rows = true);
+    view
+}
+
+#[test]
+fn replicas_with_damaged_rows_are_replaced_one_after_the_other() {
+    let mut view = view_with_damaged_rows(&[2, 3]);
+    let replacement = |node: u64, others: [u64; 2]| {
+        [
+            Step::SetVoters { group: 1, voters: others.into() },
+            Step::RemoveLearner { group: 1, node },
+            Step::Drop { group: 1, node, begun: 1 },
+            Step::AddLearner { group: 1, node, address: format!("node-{node}:1") },
+            Step::SetVoters { group: 1, voters: [1, 2, 3].into() },
+        ]
+    };
+    let mut steps = run_with_slow_catch_up(&mut view);
+    assert_eq!(steps.remove(0), Step::HandOver { group: 1, to: 1 });
+    steps.retain(|step| !matches!(step, Step::HandOver { .. }));
+    assert_eq!(steps, [replacement(2, [1, 3]), replacement(3, [1, 2])].concat());
+    assert_placed(&view, 3);
+}
+
+#[test]
+fn a_replica_with_damaged_rows_keeps_its_vote_while_the_group_needs_it() {
+    let keeps_vote = |damaged: &[u64], change: fn(&mut ClusterView)| {
+        let mut view = view_with_damaged_rows(damaged);
+        change(&mut view);
+        take_vote_from_damaged_rows(&view, 1, &view.groups[&1]).is_none()
+    };
+    fn partition(view: &mut ClusterView) -> &mut GroupView {
+        view.groups.get_mut(&1).unwrap()
+    }
+    assert!(!keeps_vote(&[3], |_| ()));
+    assert!(keeps_vote(&[1, 2, 3], |_| ()), "no replica can send a copy");
+    assert!(keeps_vote(&[3], |view| _ = partition(view).replicas.remove(&1)), "node 1 is down");
+    assert!(keeps_vote(&[3], |view| _ = partition(view).lag.insert(1, 5000)), "node 1 is behind");
+    assert!(keeps_vote(&[3], |view| view.nodes.get_mut(&1).unwrap().state = MemberState::Draining));
 }
 
 /// Without the vote of the leaving node, a single disk would hold all new data.

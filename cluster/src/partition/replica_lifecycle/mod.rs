@@ -84,23 +84,18 @@ impl Partition {
     /// Records that the data of this replica is damaged. The node continues without the replica, and reports the damage
     /// to the controller. The controller removes the node from the group, and adds it again with an empty replica.
     async fn set_damaged(&self, record: ReplicaRecord, error: &io::Error) -> io::Result<()> {
-        let damaged = self.store_damage(record, &error.to_string()).await?;
+        tracing::error!(
+            partition = %self.id(), %error,
+            "the data of this replica is damaged; the node replaces it by a copy from the other nodes"
+        );
+        let damaged = ReplicaRecord::new(ReplicaState::Damaged, record.epoch, 0);
+        self.write(damaged).await?;
         *self.inner.record.lock().await = damaged;
         // A received snapshot is useless now, and may fill the disk. The next replica deletes what remains.
         if let Some(folder) = self.inner.context.snapshots_of(self.id()) {
             let _ = std::fs::remove_dir_all(folder);
         }
         Ok(())
-    }
-
-    /// Returns the new record.
-    async fn store_damage(&self, record: ReplicaRecord, error: &str) -> io::Result<ReplicaRecord> {
-        tracing::error!(
-            partition = %self.id(), error,
-            "the data of this replica is damaged; the node replaces it by a copy from the other nodes"
-        );
-        let damaged = ReplicaRecord::new(ReplicaState::Damaged, record.epoch, 0);
-        self.write(damaged).await.map(|()| damaged)
     }
 
     async fn run(&self, record: ReplicaRecord) -> io::Result<()> {
@@ -211,7 +206,8 @@ impl Partition {
                 record.epoch
             ));
         }
-        if let Ok(replica) = self.local_replica() {
+        let replica = self.local_replica().ok();
+        if let Some(replica) = &replica {
             let (progress, node) = (replica.group.progress(), self.inner.context.node);
             let is_member = progress.voters.contains(&node) || progress.learners.contains(&node);
             let known = (progress.membership_term, progress.membership_index);
@@ -229,25 +225,7 @@ impl Partition {
         let next = ReplicaRecord::new(ReplicaState::Deleting, record.epoch, 0);
         self.write(next).await.map_err(Error::unavailable)?;
         *record = next;
-        self.stop_replica().await?;
-        tracing::info!(partition = %self.id(), "removed the replica from this node");
-        tokio::spawn(self.clone().delete_data(next));
-        Ok(())
-    }
-
-    /// Stops a running replica whose data is damaged, so that the controller replaces it. The caller has made sure that the other
-    /// voters have a quorum.
-    pub(crate) async fn give_up_replica(&self, reason: &str) -> Result<(), Error> {
-        let mut record = self.inner.record.lock().await;
-        if !record.has_replica() {
-            return Ok(());
-        }
-        *record = self.store_damage(*record, reason).await.map_err(Error::unavailable)?;
-        self.stop_replica().await
-    }
-
-    async fn stop_replica(&self) -> Result<(), Error> {
-        let replica = self.inner.replica.write().take();
+        *self.inner.replica.write() = None;
         self.inner.replica_lost.notify_waiters();
         self.publish_leader_hint();
         if let Some(replica) = replica {
@@ -262,6 +240,8 @@ impl Partition {
             marking.map_err(Error::unavailable)?;
         }
         metrics::reset_replica_gauges(self.id().0);
+        tracing::info!(partition = %self.id(), "removed the replica from this node");
+        tokio::spawn(self.clone().delete_data(next));
         Ok(())
     }
 

@@ -216,3 +216,15 @@ fn the_last_resort_keeps_the_hot_rows_if_the_folder_is_lost() {
     replica.expected = Model::from([(key('c', 10), noise(10, 5))]);
     replica.restart(ON).assert_rows();
 }
+
+#[test]
+fn a_file_that_cannot_be_opened_does_not_stop_the_check_of_the_others() {
+    let replica = replica_with_cold_rows().restart(ON);
+    let files = replica.files();
+    // Unlike missing permissions, this also stops root.
+    fs::remove_file(&files[0]).unwrap();
+    fs::create_dir(&files[0]).unwrap();
+    let check = || replica.engine.cold_tier().unwrap().check_next_file(0);
+    assert_eq!(std::iter::from_fn(check).take(100).count(), files.len());
+    assert_eq!(replica.cold().damage(), None);
+}
