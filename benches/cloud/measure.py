@@ -92,6 +92,13 @@ def cost(stack: ExitStack, program: str, nodes: int, workers: int = 1, partition
     )
 
 
+def orders(stack: ExitStack, program: str) -> str:
+    """Runs long enough for compactions, or for the moves and merges of cold rows."""
+    cluster = Cluster(stack, program, nodes=1)
+    report = report_of(cluster.bench(in_flight=100, load="orders"), after_seconds=90)
+    return f"p99 {report['latency_ms']['p99']:.0f} ms, {report[RATE]:.0f} per second"
+
+
 def backup_flags(location: str, interval: str) -> list[str]:
     return [f"--backup-to={location}", f"--backup-continuous={interval}"]
 
@@ -142,6 +149,7 @@ CELLS: dict[str, Callable[[ExitStack, str], str]] = {
     "nodes-5": partial(cost, nodes=5, partitions=14),
     "nodes-7": partial(cost, nodes=7, partitions=14),
     "zones": partial(cost, nodes=3, round_trip_ms=2),
+    "orders": orders,
     "archive": partial(archive, interval="10s"),
     "no-archive": partial(archive, interval="off"),
     "cuts": partial(cuts, interval="10s"),
