@@ -39,8 +39,8 @@ const COLD_FAILURES: [(&str, &str); 6] = [
 struct Scenario<'a> {
     /// The end of all ids.
     suffix: &'a str,
-    /// Whether rows move to cold files. The failures then also lose unsynced names.
-    has_cold_rows: bool,
+    /// The growth after which rows move to cold files, if they do. The failures then also lose unsynced names.
+    move_bytes: Option<u64>,
 }
 
 fn folders(default: u64) -> u64 {
@@ -86,11 +86,12 @@ async fn run_instances(client: Client, prefix: String, suffix: String) -> Vec<St
 async fn load_until_the_power_fails(
     server: &mut TestServer,
     round: usize,
-    Scenario { suffix, has_cold_rows }: Scenario<'_>,
+    Scenario { suffix, move_bytes }: Scenario<'_>,
 ) -> Vec<String> {
     let _worker = program().run(&server.client(), WorkerOptions::default());
-    // With all large inputs, a single move would need a thousand small files.
-    let clients = if has_cold_rows { 4 } else { INPUT_BYTES.len() };
+    // Larger inputs would arrive faster than such small files can take them, and no move would end.
+    let largest_input = move_bytes.map_or(usize::MAX, |bytes| bytes as usize / 20);
+    let clients = INPUT_BYTES.partition_point(|bytes| *bytes <= largest_input);
     let clients = (0..clients).map(|number| {
         run_instances(server.client(), format!("{number}-{round}"), suffix.to_owned())
     });
@@ -107,11 +108,12 @@ fn lose_unsynced_names(data: &Path, names: &Path) {
 }
 
 async fn check_folder(library: &Path, seed: u64, scenario: Scenario<'_>) -> TestServer {
-    let (has_cold_rows, mut random) = (scenario.has_cold_rows, fastrand::Rng::with_seed(seed));
+    let (has_cold_rows, mut random) =
+        (scenario.move_bytes.is_some(), fastrand::Rng::with_seed(seed));
     let args = vec!["--partitions=2".to_owned(), "--max-instance-id-length=1000".to_owned()];
     let mut plain = ServerOptions { args, ..Default::default() };
-    if has_cold_rows {
-        plain.use_cold_rows(if seed.is_multiple_of(2) { 1 << 20 } else { 16 << 10 });
+    if let Some(move_bytes) = scenario.move_bytes {
+        plain.use_cold_rows(move_bytes);
     }
     let mut server = TestServer::start_with(plain.clone()).await;
     let (data, mut acknowledged) = (server.data_dir(), Vec::new());
@@ -193,7 +195,8 @@ async fn instances_with_long_ids_survive_each_power_failure() {
 async fn cold_rows_survive_the_loss_of_unsynced_names() {
     let library = crate::preload::compile("power_failure/disk.c");
     for seed in 0..folders(1) {
-        let scenario = Scenario { has_cold_rows: true, ..Scenario::default() };
+        let move_bytes = Some(if seed.is_multiple_of(2) { 1 << 20 } else { 64 << 10 });
+        let scenario = Scenario { move_bytes, ..Scenario::default() };
         let server = check_folder(&library, seed, scenario).await;
         assert!(server.metric("durahub_store_cold_bytes").await > 0.0, "no row has moved");
     }

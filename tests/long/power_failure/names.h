@@ -54,9 +54,12 @@ static ino_t keep(int parent, const struct dirent *entry) {
     struct folder *folder = open_folder(parent, entry->d_name);
     return folder ? folder->inode : 0;
   }
-  // The name can change its file at any time, so the inode comes from the link.
   char new[PATH_MAX], kept[PATH_MAX];
   struct stat status;
+  // Each new cold file syncs its folder. A link for each of the others would take far longer than the sync.
+  kept_path(kept, entry->d_ino);
+  if (access(kept, F_OK) == 0) return entry->d_ino;
+  // The name can change its file at any time, so the inode comes from the link.
   kept_path(new, 0);
   if (linkat(parent, entry->d_name, AT_FDCWD, new, 0) != 0) return 0;
   if (stat(new, &status) != 0) abort();
