@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::KeyValueEngine;
+use crate::host::spawn_blocking;
 
 /// Pause between two attempts to begin a write.
 const WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -150,26 +151,34 @@ pub(crate) trait SnapshotSpace {
 }
 
 /// Waits until the disk has space for one batch of rows. The caller must hold no lock that async code takes.
-pub(crate) async fn begin_write(engine: &dyn KeyValueEngine) -> WriteSlot {
+///
+/// It compacts the database itself, because no other task does this while the node starts.
+pub(crate) async fn begin_write(engine: &Arc<dyn KeyValueEngine>) -> io::Result<WriteSlot> {
     loop {
-        match try_begin_write(engine) {
-            Some(slot) => return slot,
-            None => tokio::time::sleep(WAIT_PAUSE).await,
+        if let Some(slot) = try_begin_write(&**engine) {
+            return Ok(slot);
+        }
+        let engine = Arc::clone(engine);
+        if !spawn_blocking(move || compact_if_full(&*engine)).await?? {
+            tokio::time::sleep(WAIT_PAUSE).await;
         }
     }
 }
 
-/// Like [`begin_write`], but blocks the calling thread. It compacts the database itself, because no other task does this
-/// while the node starts.
+/// Like [`begin_write`], but blocks the calling thread.
 pub(crate) fn begin_write_blocking(engine: &dyn KeyValueEngine) -> io::Result<WriteSlot> {
     loop {
         if let Some(slot) = try_begin_write(engine) {
             return Ok(slot);
         }
-        if !engine.disk_space().map_or(Ok(false), DiskSpace::compact_if_full)? {
+        if !compact_if_full(engine)? {
             std::thread::sleep(WAIT_PAUSE);
         }
     }
+}
+
+fn compact_if_full(engine: &dyn KeyValueEngine) -> io::Result<bool> {
+    engine.disk_space().map_or(Ok(false), DiskSpace::compact_if_full)
 }
 
 fn try_begin_write(engine: &dyn KeyValueEngine) -> Option<WriteSlot> {

@@ -68,3 +68,20 @@ async fn node_starts_and_purges_on_a_disk_without_a_free_byte() {
     nodes.cluster.restart(1).await;
     nodes.delete_in_three_steps(Deletion::Purge).await;
 }
+
+/// A replica with a purged log writes its rows while it starts. This write waits for a compaction, and no task runs one yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn node_starts_although_its_first_write_needs_a_compaction() {
+    let mut nodes = Nodes::prepare_partitions(1, 256, 8).await;
+    nodes.cluster.options_mut(1).use_cold_rows(32 << 20);
+    nodes.cluster.start_nodes(1..=1).await;
+    let mut ids = nodes.start_instances(40).await;
+    assert!(nodes.cluster.run_command(1, &["compact", "1"]).status.success());
+    ids.extend(nodes.start_instances(100).await);
+    nodes.cluster.terminate(1).await;
+    assert!(nodes.disks[0].inside(&["rm", &nodes.disks[0].path("data/reserve")]));
+    // After the database has opened, this is too little for a write, but enough for a compaction.
+    nodes.leave_free(17);
+    nodes.cluster.restart(1).await;
+    nodes.expect_instances(1, &ids).await;
+}

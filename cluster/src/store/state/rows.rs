@@ -223,7 +223,8 @@ impl StateRows {
     /// storage fault.
     pub(crate) async fn flush_buffer_in_background(self: &Arc<Self>) -> io::Result<()> {
         loop {
-            let permit = begin_write(&*self.engine).await;
+            let permit = begin_write(&self.engine).await;
+            let permit = permit.inspect_err(|error| self.report_unless_closed("write", error))?;
             let flushing = self.flushing.lock().await;
             let rows = Arc::clone(self);
             // An installation holds the lock while it waits for a permit, and an almost full disk has only one.
