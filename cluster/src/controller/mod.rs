@@ -329,7 +329,9 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
 
 fn group_view((leader, report): (u64, &GroupReport)) -> GroupView {
     let last = report.last_index.unwrap_or(0);
-    let lag = report.followers.iter().filter_map(|follower| {
+    // A follower that needs a snapshot can lack gigabytes, however few entries it lacks. So its lag counts as unknown.
+    let followers = report.followers.iter().filter(|it| it.matched_index >= report.purged_index);
+    let lag = followers.filter_map(|follower| {
         follower.matched_index.map(|matched| (follower.node, last.saturating_sub(matched)))
     });
     GroupView {
@@ -341,5 +343,24 @@ fn group_view((leader, report): (u64, &GroupReport)) -> GroupView {
             .then(|| BTreeSet::from_iter(report.joint_target.iter().copied())),
         lag: lag.collect(),
         replicas: BTreeMap::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use durahub_proto::peer::FollowerReport;
+
+    use super::*;
+
+    #[test]
+    fn a_follower_that_needs_a_snapshot_has_no_known_lag() {
+        let follower = |(node, matched)| FollowerReport { node, matched_index: Some(matched) };
+        let report = GroupReport {
+            last_index: Some(30),
+            purged_index: Some(20),
+            followers: [(2, 20), (3, 19)].map(follower).into(),
+            ..GroupReport::default()
+        };
+        assert_eq!(group_view((1, &report)).lag, BTreeMap::from([(2, 10)]));
     }
 }

@@ -19,7 +19,7 @@ use harness::{Client, Program, TestServer, WorkerOptions};
 const HUBS: [(&str, usize); 3] = [("tenth", 1), ("to-half", 4), ("rest", 5)];
 /// A node must accept new work within this time after a deletion.
 pub(super) const RECOVERY_LIMIT: Duration = Duration::from_secs(120);
-const DISK_PRESSURE: &str = r#"durahub_pressure{source="disk"}"#;
+pub(super) const DISK_PRESSURE: &str = r#"durahub_pressure{source="disk"}"#;
 /// A node that is short of space has freed all that it can when it has logged these lines in this order. The second
 /// shortening purges the log up to the first one. Between the last two lines, the node measures its disk again.
 const ALL_IS_FREED: [&str; 4] = [SHORTENED, SHORTENED, NO_COMPACTION, NO_COMPACTION];

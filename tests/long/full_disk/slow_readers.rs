@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, SHORTENED};
+use super::nodes::{DISK_PRESSURE, Deletion, Nodes, RECOVERY_LIMIT, SHORTENED};
 use harness::wait::{output, until, until_time, within_time};
 
 const DISK_MIB: u64 = 1024;
@@ -92,11 +92,15 @@ async fn leader_ends_a_snapshot_whose_log_fills_its_disk() {
     let log_mib = || nodes.disks[leader as usize - 1].used_bytes("data/log") >> 20;
     assert!(log_mib() > 140, "{}", log_mib());
 
+    // The leader stays, because the other node is as full, and node 3 lacks the rows.
+    nodes.fill_half(3 - leader);
+    let is_short = async || nodes.cluster.node(3 - leader).metric(DISK_PRESSURE).await > 0.0;
+    until("the other node is short of space", is_short).await;
     nodes.fill_half(leader);
     nodes.cluster.node(leader).wait_for_log("so the snapshot begins again").await;
     until_time(RECOVERY_LIMIT, "the leader has purged its log", async || log_mib() < 64).await;
 
-    nodes.remove_ballast(leader);
+    [1, 2].into_iter().for_each(|id| nodes.remove_ballast(id));
     std::fs::remove_file(pause_file).unwrap();
     nodes.wait_until_caught_up(1).await;
     nodes.cluster.kill9(leader);
