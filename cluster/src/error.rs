@@ -12,9 +12,6 @@ use durahub_proto::peer::{NotLeader, Refused, TooLarge};
 use crate::admission::Refusal;
 use crate::peer::PeerError;
 
-/// Other nodes recognize this text.
-const DAMAGED_READ: &str = "the read needs damaged data; see docs/recovery.md#damaged-data";
-
 /// Error of a proposal or a read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -45,19 +42,23 @@ pub enum Error {
 }
 
 impl Error {
+    /// Other nodes recognize this text, and some workers repeat it in their answers.
+    #[doc(hidden)]
+    pub const DAMAGED_READ: &str = "the read needs damaged data; see docs/recovery.md#damaged-data";
+
     /// Creates an [`Error::Unavailable`] with the text of another error as its reason.
     pub fn unavailable(reason: impl ToString) -> Self {
         Self::Unavailable(reason.to_string())
     }
 
     pub(crate) fn damaged_read() -> Self {
-        Self::unavailable(DAMAGED_READ)
+        Self::unavailable(Self::DAMAGED_READ)
     }
 
     /// Whether a query has failed because it needs a damaged cold file.
     #[doc(hidden)]
     pub fn is_damaged_read(&self) -> bool {
-        matches!(self, Self::Unavailable(reason) if reason == DAMAGED_READ)
+        matches!(self, Self::Unavailable(reason) if reason == Self::DAMAGED_READ)
     }
 }
 

@@ -20,10 +20,10 @@ use tracing_subscriber::util::SubscriberInitExt;
 use super::log_writer::LogWriter;
 use crate::input::controls::escape_controls;
 
-/// Log levels of libraries. The configured filter wins if it names the same library. Logs of sled are off, because sled
-/// also returns its errors, and its caller logs them.
+/// Log levels of libraries. The configured filter wins if it names the same library. Logs of sled and lsm-tree are off,
+/// because they also return their errors, and their callers log them.
 const LIBRARY_FILTER: &str =
-    "openraft=error,sled=off,h2=warn,hyper=warn,hyper_util=warn,tonic=warn,tower=warn";
+    "openraft=error,sled=off,lsm_tree=off,h2=warn,hyper=warn,hyper_util=warn,tonic=warn,tower=warn";
 
 /// Maximum time that the process waits for the log before it ends.
 pub const FLUSH_TIME: Duration = Duration::from_secs(1);

@@ -2,6 +2,7 @@
 //!
 //! The .NET SDK before 1.28 and the JavaScript SDK after 0.4.0 report an error of `StreamInstanceHistory` as the failure of the
 //! orchestration. An orchestrator that makes gRPC calls itself can fail in the same way, so the turn is repeated only a few times.
+//! If the history lies in a damaged file, the turn waits without a limit.
 
 use durahub_cluster::Error;
 use durahub_proto::wire;
@@ -31,7 +32,15 @@ impl CompletionHandler {
         response: &wire::OrchestratorResponse,
     ) -> Result<bool, Error> {
         let CompletionTarget { hub, key, lease, streams_history, .. } = guard.target;
-        if !streams_history || !is_transport_failure(&response.actions) {
+        let failure = only_failure(&response.actions).filter(|_| *streams_history);
+        let Some(failure) = failure else { return Ok(false) };
+        let partition = self.dispatcher.partitions.of(*hub, key.instance());
+        if failure.error_message.contains(Error::DAMAGED_READ) && partition.cold_damage().is_some()
+        {
+            guard.end = Some(self.dispatcher.postpone_for_damage(*hub, key));
+            return Ok(true);
+        }
+        if !is_transport_failure(failure) {
             return Ok(false);
         }
         guard.target.check_queue_complete()?;
@@ -49,15 +58,17 @@ impl CompletionHandler {
     }
 }
 
-fn is_transport_failure(actions: &[wire::OrchestratorAction]) -> bool {
-    let [only] = actions else { return false };
+/// Returns the failure of the orchestration, if the turn has no other action.
+fn only_failure(actions: &[wire::OrchestratorAction]) -> Option<&wire::TaskFailureDetails> {
+    let [only] = actions else { return None };
     let Some(Action::CompleteOrchestration(end)) = &only.orchestrator_action_type else {
-        return false;
+        return None;
     };
-    let Some(failure) = &end.failure_details else { return false };
-    if end.orchestration_status() != wire::OrchestrationStatus::Failed {
-        return false;
-    }
+    let has_failed = end.orchestration_status() == wire::OrchestrationStatus::Failed;
+    end.failure_details.as_ref().filter(|_| has_failed)
+}
+
+fn is_transport_failure(failure: &wire::TaskFailureDetails) -> bool {
     let message = &failure.error_message;
     match failure.error_type.as_str() {
         "Grpc.Core.RpcException" => message.split_once(", ").is_some_and(|(code, detail)| {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use durahub_proto::peer::{LeaderItem, leader_item};
@@ -12,7 +13,7 @@ use crate::dispatch::hidden_tokens;
 use crate::dispatch::limits::LimitedWork;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
-use crate::dispatch::queue::{Assignment, Cause, HubQueue, StreamId};
+use crate::dispatch::queue::{Assignment, Cause, HubQueue, StreamId, WorkKey};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::seconds;
 use crate::dispatch::work_item::{
@@ -22,6 +23,9 @@ use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::{Command, HubId, InstanceSizes, read};
 use crate::partition::state_machine::{EngineView, VersionGate as _};
 use crate::policy::message_sizes::FRAMING_BYTES;
+
+/// Pause of an item that needs damaged rows. Only another leader or a restart can help it, and neither waits for the pause.
+const DAMAGE_PAUSE: Duration = Duration::from_secs(600);
 
 /// The reason why an item was not sent: it has no permit, it belongs to another app, or its task hub is frozen.
 pub(crate) struct HeldBack;
@@ -54,9 +58,13 @@ impl Dispatcher {
             let caller = item.as_ref().and_then(|item| read_http_caller(rows, item));
             Ok((item, limited, caller))
         });
-        // The item needs a damaged file, or the replica has just left this node. The other items need not wait for it.
         let Some(found) = found else {
-            self.end_delivery(hub, &to, Cause::DEFERRED);
+            let cause = match partition.cold_damage() {
+                Some(_) => self.postpone_for_damage(hub, &to.key),
+                // The replica has just left this node.
+                None => Cause::DEFERRED,
+            };
+            self.end_delivery(hub, &to, cause);
             return Ok(());
         };
         let (item, limited, caller) =
@@ -81,6 +89,16 @@ impl Dispatcher {
             }
         }
         Ok(())
+    }
+
+    /// Logs that an item needs damaged rows, and returns how its delivery ends.
+    pub(crate) fn postpone_for_damage(&self, hub: HubId, key: &WorkKey) -> Cause {
+        tracing::warn!(
+            hub = %self.metrics.hub_name(hub),
+            instance = %key.instance(),
+            "the work of this instance waits, because it needs damaged data; see docs/recovery.md#damaged-data"
+        );
+        Cause::Postponed(DAMAGE_PAUSE)
     }
 
     fn item_options<'a>(
