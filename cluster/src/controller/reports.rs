@@ -2,7 +2,7 @@
 //! status of the cluster.
 //!
 //! A request for a report also contains the current leaders of partitions. The receiving node needs this information
-//! for partitions of which it has no replica.
+//! for partitions of which it has no replica. It also names the partitions with damaged rows, whose leaders pause the retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,8 +63,8 @@ pub(crate) struct ReportCollector {
     is_draining: AtomicBool,
     is_registered: AtomicBool,
     serves_clients: AtomicBool,
-    /// Leader and members of each partition, according to the last reports.
-    leads: Mutex<Vec<Lead>>,
+    /// Leader, members and damage of each partition, according to the last reports.
+    leads: Mutex<Leads>,
     pub(crate) command_sets: Arc<CommandSets>,
     pub(crate) clock_skew: ClockSkew,
     /// How long this node has waited for the reports of each other node.
@@ -171,15 +171,19 @@ impl ReportCollector {
 
     /// Requests the reports of all other nodes. Returns the reports that arrive in time, and the report of this node.
     pub(crate) async fn collect(&self, metadata: &Metadata) -> BTreeMap<u64, NodeReport> {
-        let leads = self.leads.lock().clone();
+        let Leads { leads, damaged_groups } = self.leads.lock().clone();
         let leads_for = |node: u64| {
             let leads = leads.iter().filter(|lead| !lead.members.contains(&node)).cloned();
-            Leads { leads: leads.collect() }.encode_to_vec()
+            Leads { leads: leads.collect(), damaged_groups: damaged_groups.clone() }.encode_to_vec()
         };
         self.observe_leaders(leads_for(self.metadata.node_id).into());
         let mut reports = self.collect_from_others(metadata, REPORT_TIMEOUT, leads_for).await;
         reports.insert(self.metadata.node_id, self.local());
-        *self.leads.lock() = current_leads(self.groups.len() as u32 - 1, &reports);
+        let replicas = reports.values().flat_map(|report| &report.groups);
+        *self.leads.lock() = Leads {
+            leads: current_leads(self.groups.len() as u32 - 1, &reports),
+            damaged_groups: replicas.filter(|it| it.has_damaged_rows).map(|it| it.group).collect(),
+        };
         reports
     }
 
@@ -275,7 +279,9 @@ impl ReportCollector {
     /// Stores the leaders of partitions that another node has reported. This node needs this information for partitions
     /// of which it has no replica. `payload` is an encoded [`Leads`] message.
     pub(crate) fn observe_leaders(&self, payload: Bytes) {
-        let Ok(Leads { leads }) = Leads::decode(payload) else { return };
+        let Ok(Leads { leads, damaged_groups }) = Leads::decode(payload) else { return };
+        let damaged = damaged_groups.into_iter().filter_map(|it| self.groups.get(it as usize));
+        damaged.for_each(Partition::observe_damage);
         for Lead { group, term, leader, members } in leads {
             if let Some(partition) = self.groups.get(group as usize) {
                 partition.observe_leader(term, leader, BTreeSet::from_iter(members));

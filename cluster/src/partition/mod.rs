@@ -81,6 +81,8 @@ pub(crate) struct PartitionState {
     /// quarantine.
     pub(crate) replica_lost: Notify,
     leader_hint: Mutex<LeaderHint>,
+    /// When a node has last said that a replica of the group has damaged rows.
+    damage_reported: Mutex<Option<Instant>>,
     pub(crate) is_stopping: AtomicBool,
     pending_proposals: Mutex<PendingProposals>,
     /// True if the replica of this node was too far behind to answer the previous read. The next read then waits for a
@@ -122,6 +124,7 @@ impl Partition {
             leadership: watch::Sender::new(Leadership::Follower { leader: None }),
             replica_lost: Notify::new(),
             leader_hint: Mutex::default(),
+            damage_reported: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             pending_proposals: Mutex::default(),
             is_lagging: AtomicBool::new(false),
@@ -404,6 +407,19 @@ impl<M: 'static> Partition<M> {
     #[doc(hidden)]
     pub fn cold_damage(&self) -> Option<String> {
         self.local_replica().ok()?.rows.cold_damage()
+    }
+
+    /// Whether the replica of any node is known to have damaged cold rows. A command that needs them would end that node.
+    #[doc(hidden)]
+    pub fn has_damaged_replica(&self) -> bool {
+        // The controller repeats its report each second, but it can move to another node.
+        const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+        let reported = *self.inner.damage_reported.lock();
+        reported.is_some_and(|it| it.elapsed() < REPORT_LIFETIME) || self.cold_damage().is_some()
+    }
+
+    pub(crate) fn observe_damage(&self) {
+        *self.inner.damage_reported.lock() = Some(Instant::now());
     }
 
     /// Writes the changed rows of this node's replica to disk. Normally, they stay in memory for some time.

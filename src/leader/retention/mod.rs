@@ -328,15 +328,15 @@ impl RetentionTask {
 
 /// Reads the rows of a partition that this node leads, on a thread that may wait for the disk.
 ///
-/// Fails if the replica has a damaged cold file. Sooner or later, a purge would need that file, and end the node.
+/// Fails if any replica has a damaged cold file. Sooner or later, a purge would need that file, and end its node.
 async fn read_local<T: Send + 'static>(
     partition: &Partition,
     read: impl FnOnce(&dyn View) -> T + Send + 'static,
 ) -> Result<T, Error> {
     let partition = partition.clone();
-    let reading = run_blocking(move || match partition.cold_damage() {
-        Some(_) => None,
-        None => partition.try_read_stale(|rows| read(&EngineView(rows))),
+    let reading = run_blocking(move || match partition.has_damaged_replica() {
+        true => None,
+        false => partition.try_read_stale(|rows| read(&EngineView(rows))),
     });
     match reading.await {
         Some(found) => found.ok_or_else(|| Error::Unavailable("the rows cannot be read".into())),

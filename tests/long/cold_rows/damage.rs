@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use durahub_proto::wire;
+use durahub_proto::peer::StatusResponse;
+use durahub_proto::wire::{self, OrchestrationStatus};
 use harness::Worker;
+use harness::actions::{fail, failure};
 use harness::wait::{output, until, until_time};
 use tonic::Code;
 
 use super::*;
 
 const DAMAGED: &str = "durahub_store_damaged_partitions";
+const WORK_WAITS: &str = "the work of this instance waits";
 const VICTIM: &str = "order-7";
 
 /// Damages each block that has the input of [`VICTIM`]. Returns one of their files.
@@ -108,9 +111,11 @@ async fn retention_waits_instead_of_ending_the_node() {
     server.client().start("new", "Order", "").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn turn_with_a_damaged_history_waits_while_other_work_runs() {
-    let mut server = TestServer::start_with(single_node(1)).await;
+/// Returns a server on which only the history of the running instance `sleeper` is damaged.
+async fn server_with_damaged_history() -> TestServer {
+    let mut options = single_node(1);
+    options.args.push("--stream-history-above=1KiB".into());
+    let mut server = TestServer::start_with(options).await;
     let client = server.client();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     client.start("sleeper", "Order", "").await;
@@ -127,7 +132,12 @@ async fn turn_with_a_damaged_history_waits_while_other_work_runs() {
     server.terminate().await;
     flip_bit(&server.data_dir());
     server.restart().await;
+    server
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn turn_with_a_damaged_history_waits_while_other_work_runs() {
+    let server = server_with_damaged_history().await;
     let client = server.client();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
     client.raise("sleeper", "paid", "").await;
@@ -136,13 +146,51 @@ async fn turn_with_a_damaged_history_waits_while_other_work_runs() {
     assert_eq!(turn.request.instance_id, "new");
     worker.complete_turn(&turn, vec![complete(1, "shipped")]).await;
     assert_eq!(client.output("new").await, "shipped");
-    // The dispatcher tries again after a second.
-    worker.expect_nothing(Duration::from_secs(2)).await;
-    server.assert_runs("has read a damaged history");
+    server.wait_for_log(WORK_WAITS).await;
+    assert!(server.log().lines().any(|it| it.contains(WORK_WAITS) && it.contains("sleeper")));
+
+    client.terminate("sleeper", "").await;
+    assert_eq!(
+        client.wait("sleeper").await.orchestration_status(),
+        OrchestrationStatus::Terminated
+    );
+    assert!(!server.log().contains("lsm_tree"), "the library would log each failed read");
+}
+
+/// The SDKs for .NET and JavaScript report an error of the stream as the failure of the orchestration.
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_that_cannot_stream_a_damaged_history_fails_nothing() {
+    let server = server_with_damaged_history().await;
+    let client = server.client();
+    let capabilities = vec![wire::WorkerCapability::HistoryStreaming];
+    let mut worker =
+        Worker::connect(&client, WorkerOptions { capabilities, ..Default::default() }).await;
+    client.raise("sleeper", "paid", "").await;
+    let item = worker.next().await;
+    let request =
+        wire::StreamInstanceHistoryRequest { instance_id: "sleeper".into(), ..Default::default() };
+    let read_history = async {
+        let mut chunks = client.rpc().stream_instance_history(request).await?.into_inner();
+        while chunks.message().await?.is_some() {}
+        Ok::<_, tonic::Status>(())
+    };
+    let error = read_history.await.unwrap_err();
+    let text = format!(r#"Status(StatusCode="Internal", Detail="{}")"#, error.message());
+    let response = wire::OrchestratorResponse {
+        instance_id: "sleeper".into(),
+        completion_token: item.completion_token,
+        actions: vec![fail(0, failure("Grpc.Core.RpcException", &text))],
+        ..Default::default()
+    };
+    client.rpc().complete_orchestrator_task(response).await.unwrap();
+    server.wait_for_log(WORK_WAITS).await;
+    client.start("new", "Order", "").await;
+    assert_eq!(worker.next_turn().await.request.instance_id, "new");
 }
 
 async fn cluster_with_cold_orders() -> Cluster {
     let mut cluster = prepare_cluster().await;
+    cluster.log_also("durahub::leader::retention=debug");
     cluster.start_members_balanced().await;
     run_orders(&cluster.client(1)).await;
     for id in 1..=3 {
@@ -208,4 +256,21 @@ async fn cluster_replaces_two_damaged_replicas_one_after_the_other() {
         assert_node_has_orders(&cluster, id).await;
         assert_eq!(cluster.node(id).metric(DAMAGED).await, 0.0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_of_an_intact_leader_waits_for_a_damaged_follower() {
+    let mut cluster = cluster_with_cold_orders().await;
+    // Node 3 stays a voter, because the quorum needs it.
+    cluster.terminate(1).await;
+    damage(&mut cluster, 3).await;
+    wait_for_alert(cluster.node(3)).await;
+    let leads = |status: &StatusResponse| status.groups[1].leader == Some(2);
+    cluster.wait_for_status(2, "node 2 leads", leads).await;
+    // The controller collects a report each second, and passes it on with the next request.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_succeeded(&durahub(cluster.node(2), &["hub", "set", "default", "--keep-completed=1s"]));
+    cluster.node(2).wait_for_log("the rows cannot be read").await;
+    cluster.client(2).start("new", "Order", "").await;
+    assert_has_orders(&cluster.client(2)).await;
 }

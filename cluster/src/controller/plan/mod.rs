@@ -11,12 +11,13 @@
 //!    leaving node may also move to an active node that is short of disk or memory. So may a leader with damaged rows.
 //! 3. Add each node to the metadata group, at least as a learner.
 //! 4. Give votes to replicas so that each partition has enough voters, in different zones and evenly on all nodes. Only
-//!    replicas that have caught up get a vote. A node whose replica was damaged loses its vote. So does a running replica
-//!    with damaged rows, if the group can do without it.
+//!    replicas that have caught up get a vote. A node whose replica was damaged loses its vote. A running replica with
+//!    damaged rows passes its vote to a new replica.
 //! 5. Move a leader without a vote to a node with a vote.
 //! 6. Remove learners that are not needed. Delete replicas on nodes that are not members of the group. Remove leaving
 //!    nodes that are in no group any more.
-//! 7. Create a replica if a partition has too few votes, or if one of its votes should move to another node.
+//! 7. Create a replica if a partition has too few votes, or if one of its votes should move to another node. If no node
+//!    can take the place of a replica with damaged rows, take its vote, so that its own node gets the new replica.
 //! 8. Balance the leaders over the nodes.
 //!
 //! A partition normally has as many replicas as the replication factor. While a vote moves to another node, the
@@ -125,6 +126,11 @@ impl GroupView {
 
     fn has_damaged_rows(&self, node: u64) -> bool {
         self.replicas.get(&node).is_some_and(|replica| replica.has_damaged_rows)
+    }
+
+    /// Whether a running replica needs a new copy of the rows, and the leader can send one.
+    fn needs_replacement(&self, node: u64) -> bool {
+        self.has_damaged_rows(node) && self.leader.is_some_and(|it| !self.has_damaged_rows(it))
     }
 
     /// Whether the replica on `node` may get a vote.
@@ -238,6 +244,12 @@ impl ClusterView {
             .filter(|node| self.remains(*node) && self.is_reachable(*node))
     }
 
+    /// The voters that need no successor.
+    fn lasting_voters(&self, group: &GroupView) -> BTreeSet<u64> {
+        let lasts = |voter: &u64| self.remains(*voter) && !group.needs_replacement(*voter);
+        group.voters.iter().copied().filter(lasts).collect()
+    }
+
     /// Total number of learners in all partitions. The metadata group does not count.
     fn learner_count(&self) -> usize {
         self.partitions().map(|(_, group)| self.learners(group).count()).sum()
@@ -258,13 +270,13 @@ pub(crate) fn next_step(view: &ClusterView) -> Option<Step> {
         .or_else(|| first(move_leader_off_node))
         .or_else(|| first(add_metadata_replica))
         .or_else(|| first(place_votes))
-        .or_else(|| first(take_vote_from_damaged_rows))
         .or_else(|| first(move_vote))
         .or_else(|| first(move_leader_without_vote))
         .or_else(|| first(remove_learner))
         .or_else(|| first(delete_extra_replica))
         .or_else(|| remove_node(view))
         .or_else(|| first(add_replica_for_missing_vote))
+        .or_else(|| first(take_vote_from_damaged_rows))
         .or_else(|| first(add_replica_for_balance))
         .or_else(|| balance_leaders(view))
 }
@@ -305,10 +317,13 @@ fn add_metadata_replica(view: &ClusterView, id: u32, group: &GroupView) -> Optio
 fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     let target = view.target_votes();
     let is_damaged = |voter: &u64| group.is_damaged(*voter);
-    let remaining = group.voters.iter().copied().filter(|voter| view.remains(*voter));
-    let mut voters: BTreeSet<u64> = remaining.filter(|voter| !is_damaged(voter)).collect();
+    let mut voters = view.lasting_voters(group);
+    voters.retain(|voter| !is_damaged(voter));
+    // A replica with damaged rows is better than none.
+    let mut stopgaps =
+        group.voters.iter().copied().filter(|it| view.remains(*it) && group.needs_replacement(*it));
     while voters.len() < target {
-        match best_new_voter(view, group, &voters) {
+        match best_new_voter(view, group, &voters).or_else(|| stopgaps.next()) {
             Some(node) => voters.insert(node),
             // No other replica has caught up yet. So no other replica can get a vote now.
             None => break,
@@ -327,13 +342,17 @@ fn place_votes(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     (voters != group.voters && has_quorum).then_some(Step::SetVoters { group: id, voters })
 }
 
-/// Turns one voter with damaged rows into a learner, which later steps replace by a copy from the leader.
+/// Turns one voter with damaged rows into a learner. Later steps delete it, and create a new replica on the same node.
 ///
 /// Say that two of three replicas have damaged rows. Both still vote, and the group needs one of them. So the second one waits
 /// until the first one is replaced.
 fn take_vote_from_damaged_rows(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
-    let damaged = *group.voters.iter().find(|voter| group.has_damaged_rows(**voter))?;
-    if group.has_damaged_rows(group.leader?) || group.voters.len() < view.target_votes() {
+    let may_get_replica =
+        |voter: &u64| view.nodes.get(voter).is_some_and(NodeView::may_get_replicas);
+    let damaged =
+        *group.voters.iter().find(|it| group.needs_replacement(**it) && may_get_replica(it))?;
+    let is_changing = !group.learners.is_empty() || group.voters.len() < view.target_votes();
+    if is_changing || view.learner_count() >= MAX_CATCHING_UP {
         return None;
     }
     let mut voters = group.voters.clone();
@@ -454,7 +473,7 @@ fn move_vote(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
 
 /// Removes a learner if its node leaves the cluster, or if the partition does not need this learner as a future voter.
 fn remove_learner(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
-    let remaining_votes = group.voters.iter().filter(|voter| view.remains(**voter)).count();
+    let remaining_votes = view.lasting_voters(group).len();
     // Each missing vote needs one learner. So the planner keeps as many learners as votes are missing.
     let mut missing = view.target_votes().saturating_sub(remaining_votes);
     let mut is_wanted = |node: u64| {
@@ -488,13 +507,12 @@ fn delete_extra_replica(view: &ClusterView, id: u32, group: &GroupView) -> Optio
     steps.find(|step| view.is_untried(step))
 }
 
-/// Creates a replica if a partition has too few votes. Votes on nodes that leave the cluster do not count.
+/// Creates a replica if a partition has too few votes. Votes that need a successor do not count.
 fn add_replica_for_missing_vote(view: &ClusterView, id: u32, group: &GroupView) -> Option<Step> {
     if id == METADATA {
         return None;
     }
-    let mut voters: BTreeSet<u64> =
-        group.voters.iter().copied().filter(|voter| view.remains(*voter)).collect();
+    let mut voters = view.lasting_voters(group);
     voters.extend(view.learners(group));
     if voters.len() >= view.target_votes() || view.learner_count() >= MAX_CATCHING_UP {
         return None;

@@ -222,6 +222,37 @@ fn a_replica_with_damaged_rows_keeps_its_vote_while_the_group_needs_it() {
     assert!(keeps_vote(&[3], |view| _ = partition(view).replicas.remove(&1)), "node 1 is down");
     assert!(keeps_vote(&[3], |view| _ = partition(view).lag.insert(1, 5000)), "node 1 is behind");
     assert!(keeps_vote(&[3], |view| view.nodes.get_mut(&1).unwrap().state = MemberState::Draining));
+    // Node 3 would get no new replica.
+    assert!(keeps_vote(&[3], |view| view.nodes.get_mut(&3).unwrap().state = MemberState::Draining));
+    assert!(keeps_vote(&[3], |view| view.nodes.get_mut(&3).unwrap().is_short = true));
+}
+
+#[test]
+fn with_a_spare_node_replicas_with_damaged_rows_are_replaced_without_a_missing_vote() {
+    let mut view = view_with_damaged_rows(&[2, 3]);
+    view.nodes.insert(4, NodeView { address: "node-4:1".into(), ..view.nodes[&1].clone() });
+    for step in run_with_slow_catch_up(&mut view) {
+        assert!(!matches!(&step, Step::SetVoters { voters, .. } if voters.len() < 3), "{step}");
+    }
+    assert!(view.groups[&1].replicas.values().all(|replica| !replica.has_damaged_rows));
+    assert_placed(&view, 3);
+}
+
+#[test]
+fn a_node_whose_rows_are_all_damaged_loses_only_the_votes_that_are_being_replaced() {
+    let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 9, &[1, 2, 3]);
+    for group in view.groups.values_mut().skip(1) {
+        group.replicas.get_mut(&3).unwrap().has_damaged_rows = true;
+    }
+    let (mut missing, mut most_missing) = (0, 0);
+    for step in run_with_slow_catch_up(&mut view) {
+        if let Step::SetVoters { voters, .. } = step {
+            missing = if voters.len() < 3 { missing + 1 } else { missing - 1 };
+            most_missing = most_missing.max(missing);
+        }
+    }
+    assert_eq!(most_missing, MAX_CATCHING_UP);
+    assert_placed(&view, 3);
 }
 
 /// Without the vote of the leaving node, a single disk would hold all new data.
