@@ -96,11 +96,19 @@ impl Chain {
 
     /// The time of a base in the order of this chain. A clock that is behind must not put a base before the moments that it contains.
     pub(crate) async fn millis_of(&self, base: &ChainLink) -> i64 {
-        // A restore does not need this file, so it may be missing or unreadable.
-        let summary = self.summary(base.after_file).await.ok().and_then(Result::ok);
-        summary
-            .and_then(|summary| summary.moment)
-            .map_or(base.millis, |it| it.millis.max(base.millis))
+        let mut millis = base.millis;
+        // The chain can get further files between the choice of `after_file` and the cut of the base.
+        for number in base.after_file.. {
+            // A restore of the base does not need these files, so they may be missing or unreadable.
+            let Ok(Ok(summary)) = self.summary(number).await else { break };
+            let is_in_base =
+                summary.streak <= base.after_file && is_before(&summary.indexes, &base.indexes);
+            if number > base.after_file && !is_in_base {
+                break;
+            }
+            millis = summary.moment.map_or(millis, |moment| moment.millis.max(millis));
+        }
+        millis
     }
 
     /// Whether this is the last file of the chain. Of an archived file, only the number is known.
@@ -184,7 +192,55 @@ impl Chain {
 impl Moment {
     /// Whether the moment has a later state than this base. The first files after a base may have earlier moments.
     pub(crate) fn follows(&self, base: &ChainLink) -> bool {
-        self.indexes != base.indexes
-            && self.indexes.iter().zip(&base.indexes).all(|(own, base)| own >= base)
+        is_before(&base.indexes, &self.indexes)
+    }
+}
+
+/// Compares two states by the log indexes of their groups.
+fn is_before(earlier: &[u64], later: &[u64]) -> bool {
+    earlier != later && earlier.iter().zip(later).all(|(earlier, later)| earlier <= later)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::continuous::file::encode;
+    use crate::backup::encryption::PublicKeys;
+
+    /// The backup begins after file 1. The clock is ahead for file 2, and goes back before the cut of the backup.
+    #[tokio::test]
+    async fn a_base_is_never_before_a_moment_that_it_contains() {
+        let folder = tempfile::tempdir().unwrap();
+        let name = chain_name(1, 1);
+        let location = Location::parse(folder.path().to_str().unwrap()).unwrap().child(&name);
+        for (number, millis) in [(1, 100), (2, 9000), (3, 9500)] {
+            let (chain, indexes) = (name.clone(), vec![10 * number]);
+            let moment = Moment {
+                file: number,
+                millis,
+                command_time: 0,
+                indexes: indexes.clone(),
+                state_hashes: vec![0],
+            };
+            let summary = FileSummary {
+                chain,
+                number,
+                streak: 1,
+                indexes,
+                moment: Some(moment),
+                ..FileSummary::default()
+            };
+            let content = encode(summary, Vec::new(), &PublicKeys::default()).unwrap();
+            location.create(&file_name(number), content).await.unwrap();
+        }
+        let chain = Chain::open(location).await.unwrap();
+        let base = |index| ChainLink {
+            after_file: 1,
+            millis: 200,
+            indexes: vec![index],
+            ..ChainLink::default()
+        };
+        assert_eq!(chain.millis_of(&base(15)).await, 200);
+        assert_eq!(chain.millis_of(&base(25)).await, 9000);
     }
 }
