@@ -35,9 +35,8 @@ impl CompletionHandler {
         let failure = only_failure(&response.actions).filter(|_| *streams_history);
         let Some(failure) = failure else { return Ok(false) };
         let partition = self.dispatcher.partitions.of(*hub, key.instance());
-        if failure.error_message.contains(Error::DAMAGED_READ) && partition.cold_damage().is_some()
-        {
-            guard.end = Some(self.dispatcher.postpone_for_damage(*hub, key));
+        if failure.error_message.contains(Error::DAMAGED_READ) && partition.has_damaged_replica() {
+            guard.end = Some(self.dispatcher.postpone_unreadable(*hub, key));
             return Ok(true);
         }
         if !is_transport_failure(failure) {

@@ -59,12 +59,7 @@ impl Dispatcher {
             Ok((item, limited, caller))
         });
         let Some(found) = found else {
-            let cause = match partition.cold_damage() {
-                Some(_) => self.postpone_for_damage(hub, &to.key),
-                // The replica has just left this node.
-                None => Cause::DEFERRED,
-            };
-            self.end_delivery(hub, &to, cause);
+            self.end_delivery(hub, &to, self.postpone_unreadable(hub, &to.key));
             return Ok(());
         };
         let (item, limited, caller) =
@@ -91,8 +86,12 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Logs that an item needs damaged rows, and returns how its delivery ends.
-    pub(crate) fn postpone_for_damage(&self, hub: HubId, key: &WorkKey) -> Cause {
+    /// Returns how the delivery of an item ends whose rows could not be read.
+    pub(crate) fn postpone_unreadable(&self, hub: HubId, key: &WorkKey) -> Cause {
+        // Without damage here, the replica has just left this node, or the previous leader had the damage.
+        if self.partitions.of(hub, key.instance()).cold_damage().is_none() {
+            return Cause::DEFERRED;
+        }
         tracing::warn!(
             hub = %self.metrics.hub_name(hub),
             instance = %key.instance(),
