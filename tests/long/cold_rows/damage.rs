@@ -265,10 +265,13 @@ async fn retention_of_an_intact_leader_waits_for_a_damaged_follower() {
     cluster.terminate(1).await;
     damage(&mut cluster, 3).await;
     wait_for_alert(cluster.node(3)).await;
-    let leads = |status: &StatusResponse| status.groups[1].leader == Some(2);
-    cluster.wait_for_status(2, "node 2 leads", leads).await;
-    // The controller collects a report each second, and passes it on with the next request.
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    let leads = |status: &StatusResponse| {
+        let group = &status.groups[1];
+        group.leader == Some(2) && group.replicas.iter().any(|replica| replica.has_damaged_rows)
+    };
+    cluster.wait_for_status(2, "node 2 leads, and has the report of the damage", leads).await;
+    // A node passes the damage on to its partitions when it collects the next reports.
+    cluster.status(2).await;
     assert_succeeded(&durahub(cluster.node(2), &["hub", "set", "default", "--keep-completed=1s"]));
     cluster.node(2).wait_for_log("the rows cannot be read").await;
     cluster.client(2).start("new", "Order", "").await;
