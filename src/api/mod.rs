@@ -51,7 +51,6 @@ use tonic::Status;
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
-use crate::engine::command::Feature;
 use crate::engine::state::{entity_id_length, excess_id_bytes};
 use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
@@ -179,17 +178,6 @@ impl Api {
             "{log_message}"
         );
         Ok(())
-    }
-
-    /// Fails if a node of the cluster does not know the commands of a feature yet.
-    fn check_upgraded(&self, feature: Feature, name: &str) -> Result<(), Status> {
-        match self.0.metadata.supports(feature) {
-            true => Ok(()),
-            false => Err(ErrorReason::UpgradePending.error(format!(
-                "{name} need a newer version on all nodes; finish the upgrade, or start each node that is down and has \
-                 not reported its version"
-            ))),
-        }
     }
 
     /// What `Hello` announces (R10.1).

@@ -16,13 +16,13 @@ impl Plan<'_> {
     ) -> Option<SkipReason> {
         let rules = read::end_rules_of(self.view, at.hub)?;
         // A rule `once` exists only when all nodes know this table, even if a later command states a lower command set.
-        let knows_table = self.has(Feature::Waivers) || !rules.once.is_empty();
+        let knows_table = !self.predates(Feature::Waivers) || !rules.once.is_empty();
         record.obstacle(rerun, &rules).filter(|_| knows_table)
     }
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one. False before [`Feature::Waivers`].
     pub(crate) fn is_undoing(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        self.has(Feature::Waivers) && read::is_undoing(self.view, at.hub, record)
+        !self.predates(Feature::Waivers) && read::is_undoing(self.view, at.hub, record)
     }
 }
 

@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
 use crate::api::model::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
-use crate::engine::command::Feature;
-use crate::engine::state::{EndRules, HANDLER_TAG, HandlerRule, Phase, Request};
+use crate::engine::state::{EndRules, HandlerRule, Phase, Request};
 use crate::input::choice::most_similar;
 use crate::input::words::exactly;
-use crate::partition::state_machine::VersionGate as _;
 use crate::policy::handlers;
 
 /// The warning of a repair names the steps of this many handlers.
@@ -124,11 +122,8 @@ impl HubView {
     /// Returns the filter for the handlers that need a person. `None` if the task hub has never had a rule.
     pub(crate) async fn failed_handlers_filter(&self) -> Option<String> {
         let rules = Some(self.end_rules()).filter(|it| it.revision > 0)?;
-        let (statuses, filter) = match self.api.0.metadata.supports(Feature::Waivers) {
-            true => ("status:failed,terminated", "due:yes".to_owned()),
-            false => ("status:failed", format!("status:failed root:yes tag:{HANDLER_TAG}=*")),
-        };
-        if self.recent_count(statuses).await.ok()?.count <= FAILED_READ_MAX {
+        let filter = "due:yes".to_owned();
+        if self.recent_count("status:failed,terminated").await.ok()?.count <= FAILED_READ_MAX {
             return Some(filter);
         }
         // With the names, the search uses an index.

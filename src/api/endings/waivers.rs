@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::api::model::HubView;
 use crate::api::{Api, read_partition};
-use crate::engine::command::{Feature, Waive};
+use crate::engine::command::Waive;
 use crate::engine::read::{self, GetHead};
 use crate::engine::state::{EndRules, HandlerRef, SkipReason, is_terminal};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
@@ -29,7 +29,6 @@ pub(crate) struct Waiver {
 impl Api {
     /// Waives a handler. `id` is that of the handler, or of its instance.
     pub(crate) async fn waive(&self, hub: &HubView, id: &str) -> Result<Waiver, Status> {
-        self.check_upgraded(Feature::Waivers, "waivers")?;
         let (handled, known) = self.find_handler(hub, id).await?;
         let (status, HandlerRef { instance: handler, is_waived, .. }) = (known.status(), known);
         if !is_terminal(status) {

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::api::model::UncountedWork;
 use crate::api::{Api, propose, status};
-use crate::engine::command::{Feature, SetLimit};
+use crate::engine::command::SetLimit;
 use crate::engine::state::{NamePattern, WorkLimit, WorkLimits};
 use crate::engine::{Command, HubId, read};
 use crate::input::choice::most_similar;
@@ -56,7 +56,6 @@ impl Api {
 
     /// Stores limits that have passed their checks.
     pub(crate) async fn propose_limits(&self, hub: HubId, command: SetLimit) -> Result<(), Status> {
-        self.check_support([&command.limit].into_iter().chain(&command.further_limits))?;
         let (hub_name, old) = (&command.hub_name, self.stored_limits(hub).await?);
         propose(&self.0.metadata, Command::SetLimit(command.clone())).await?;
         let mut changes_end_rules = false;
@@ -84,22 +83,6 @@ impl Api {
         // Other changes, such as a pause, must also work while a partition has no leader.
         if changes_end_rules {
             self.copy_end_rules(hub).await?;
-        }
-        Ok(())
-    }
-
-    /// Refuses an option that an older node would drop.
-    pub(crate) fn check_support<'a>(
-        &self,
-        limits: impl Iterator<Item = &'a own::Limit>,
-    ) -> Result<(), Status> {
-        for limit in limits {
-            if limit.has_retry_option() {
-                self.check_upgraded(Feature::ServerRetries, "retry_for and retry_except")?;
-            }
-            if limit.once.is_some() {
-                self.check_upgraded(Feature::Once, "rules with once")?;
-            }
         }
         Ok(())
     }

@@ -16,13 +16,11 @@ use crate::api::model::{HubView, Instance, InstanceStatus};
 use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
 use crate::api::{Api, read_partition};
 use crate::clock;
-use crate::engine::command::Feature;
 use crate::engine::read::{
     GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
 };
 use crate::engine::time::nanos;
 use crate::engine::{HubId, ListCursor};
-use crate::partition::state_machine::VersionGate as _;
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
@@ -111,19 +109,6 @@ impl HubView {
 }
 
 impl Api {
-    /// Whether all nodes know the word `handler:`.
-    pub(crate) fn has_handler_filter(&self) -> bool {
-        self.0.metadata.supports(Feature::HandlerFilter)
-    }
-
-    /// Refuses a condition that an older node would ignore.
-    pub(crate) fn check_filter_support(&self, list: &ListFilter) -> Result<(), Status> {
-        if list.is_handler.is_some() {
-            self.check_upgraded(Feature::HandlerFilter, "filters with handler:")?;
-        }
-        list.is_due.map_or(Ok(()), |_| self.check_upgraded(Feature::Waivers, "filters with due:"))
-    }
-
     /// Returns a page of orchestrations with their states.
     pub(crate) async fn query(
         &self,
@@ -168,7 +153,6 @@ impl Api {
         let filter = request.filter.unwrap_or_default();
         let list = conditions_in_fields(hub, &filter)?;
         let list = filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
-        self.check_filter_support(&list)?;
         let newest_first = filter.newest_first && list.order() != ListOrder::Id;
         // A page token is valid for one direction only.
         let token_order = if newest_first { -list.order } else { list.order };

@@ -12,11 +12,11 @@ use super::waiting_reasons::time_in_text;
 use crate::api::model::{HubView, MINUTE, Time, short_error_type};
 use crate::api::{Api, propose, read_partition};
 use crate::clock::rough_duration;
-use crate::engine::command::{EndPauses, Feature};
+use crate::engine::command::EndPauses;
 use crate::engine::read::{self, ListRetries, RetriedStep, RetryProgress};
 use crate::engine::state::NamePattern;
 use crate::engine::{Command, HubId};
-use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
+use crate::partition::state_machine::{EngineView, Partition};
 use crate::policy::retries::has_rule;
 
 /// An activity is a problem after it has failed for this time. The alert `DurahubActivityKeepsFailing` has the same time.
@@ -132,10 +132,6 @@ impl Api {
             return Err(Status::invalid_argument(
                 "name: is empty; set it to the name of an activity, or to a pattern such as *",
             ));
-        }
-        // Until then, no activity is retried, and older nodes do not know the query.
-        if !self.0.metadata.supports(Feature::ServerRetries) {
-            return Ok(0);
         }
         let (pattern, partitions) = (name.to_lowercase(), self.0.partitions.all());
         let sent = partitions.iter().map(|it| end_pauses(it, hub, NamePattern(&pattern)));

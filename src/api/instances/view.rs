@@ -283,7 +283,6 @@ impl HubView {
     pub(crate) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
         let list =
             filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)?;
-        self.api.check_filter_support(&list)?;
         // The matches of a search would reveal these texts.
         for (field, word) in
             [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]

@@ -20,14 +20,13 @@ use crate::api::pages::PAGE_MAX;
 use crate::api::repairs::advice;
 use crate::api::repairs::view::affected_steps;
 use crate::api::{Api, propose, read_partition};
-use crate::engine::command::{CreateJob, Feature, SetJobState};
+use crate::engine::command::{CreateJob, SetJobState};
 use crate::engine::read::{EndState, GetJobs, GetState, ListFilter};
 use crate::engine::repair::Preview;
 use crate::engine::state::{
     HANDLER_TAG, JobAction, JobProgress, JobRecord, SKIPPED_KEPT, SkipReason,
 };
 use crate::engine::{Command, InstanceKey, Reply};
-use crate::partition::state_machine::VersionGate as _;
 
 pub(crate) use crate::engine::state::JobState;
 
@@ -251,9 +250,7 @@ impl HubView {
         state: &OrchestrationState,
     ) -> Result<bool, Status> {
         let (action, id) = (request.action, &state.instance_id);
-        if !action.info().in_job.drops_unawaited(list, state.orchestration_status())
-            || !self.api.0.metadata.supports(Feature::UnawaitedSteps)
-        {
+        if !action.info().in_job.drops_unawaited(list, state.orchestration_status()) {
             return Ok(false);
         }
         let is_recursive = request.recursive && action == Action::Terminate;
@@ -267,8 +264,7 @@ impl HubView {
         list: &ListFilter,
         state: &OrchestrationState,
     ) -> Result<bool, Status> {
-        let skips_undoing = action.info().in_job.skips_undoing(list, &state.name)
-            && self.api.0.metadata.supports(Feature::Waivers);
+        let skips_undoing = action.info().in_job.skips_undoing(list, &state.name);
         Ok(action == Action::Cancel
             || (skips_undoing && self.end_state(&state.instance_id).await?.is_undoing))
     }

@@ -11,7 +11,7 @@ use crate::api::actions::FamilyOptions;
 use crate::api::model::{HubView, RepairReport};
 use crate::api::status::from_rejection;
 use crate::api::{Api, read_partition};
-use crate::engine::command::{Feature, RepairFamily, RepairOptions};
+use crate::engine::command::{RepairFamily, RepairOptions};
 use crate::engine::repair::{Family, FamilyPlan, FamilyRequest, GetDiagnosis, Treatment};
 use crate::engine::state::SkipReason;
 use crate::engine::{Command, Rejection};
@@ -65,17 +65,12 @@ impl HubView {
 }
 
 impl Api {
-    pub(crate) fn check_family_repairs(&self) -> Result<(), Status> {
-        self.check_upgraded(Feature::FamilyRepairs, "repairs with the action repair")
-    }
-
     /// Plans one pass for an orchestration. Its ancestors take part, because each must take back the failure of its child.
     pub(crate) async fn plan_family(
         &self,
         id: &str,
         request: FamilyRequest,
     ) -> Result<FamilyPlan, Status> {
-        self.check_family_repairs()?;
         let hub = request.hub;
         let mut ancestors = self.line_of_ancestors(hub, id).await?;
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.

@@ -11,13 +11,12 @@ use tonic::Status;
 use super::advice::{self, Attempt};
 use crate::api::status::{from_cluster_error, from_rejection};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{ControlStep, Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::engine::command::{ControlStep, Repair, RepairOptions, Revision, StepResult};
 use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepRef, UndoneBy};
 use crate::engine::state::SkipReason;
 use crate::engine::state::message::ParentRef;
 use crate::engine::{Command, HubId, InstanceKey, Rejection};
 use crate::partition::reader;
-use crate::partition::state_machine::VersionGate as _;
 
 /// Number of children that a preview reads at the same time.
 pub(super) const READS_AT_ONCE: usize = 16;
@@ -148,7 +147,7 @@ impl Api {
 
     /// Whether a rule of a task hub can forbid that the steps of an orchestration run a second time.
     pub(crate) fn has_obstacles(&self, hub: HubId) -> bool {
-        self.0.metadata.supports(Feature::Waivers) && self.end_rules(hub).revision > 0
+        self.end_rules(hub).revision > 0
     }
 
     /// Like [`Api::ask_family`], and also asks the handlers of the family, or the instance of a handler.

@@ -15,7 +15,7 @@ use crate::api::model::{
 };
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
+use crate::engine::command::{self, ControlStep, StepControl, StepResult, TaskId};
 use crate::engine::repair::GetNextAttempts;
 use crate::input::choice::{deserialize_by_name, one_of};
 use crate::input::payload;
@@ -201,9 +201,6 @@ impl HubView {
         let retried = self.next_attempts(&run).await?;
         let step = Self::find_step(&run, &retried, step, action)?;
         let (number, unawaited) = (step.number, step.unawaited_key.as_deref().cloned());
-        if unawaited.is_some() {
-            self.api.check_upgraded(Feature::UnawaitedSteps, "changes of unawaited activities")?;
-        }
         let mut retry_note = None;
         // A history cannot tell the timer of a retry from a long wait after a caught error, so only the operator may fire it.
         if let Some(timer) = retried.get(&number).copied().flatten() {

@@ -32,7 +32,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn};
 use crate::engine::repair::ends_generation;
 use crate::engine::{
     Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
@@ -208,8 +208,6 @@ impl CompletionHandler {
         if let Err(reason) = policy.limits.check_turn(&response) {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
-        let resends_events =
-            response.resends_events && self.of(hub, &turn.instance).supports(Feature::EventOrder);
         let command = Command::CompleteTurn(CompleteTurn {
             turn,
             actions: response.actions,
@@ -223,7 +221,7 @@ impl CompletionHandler {
                 .filter(|n| *n > 0),
             id_length: policy.instance_id_length as u32,
             keeps_activities,
-            resends_events,
+            resends_events: response.resends_events,
             merges_history: true,
             inherits_tags: true,
             names_id_setting: true,

@@ -15,8 +15,6 @@ const ENCODED: &AsciiSet =
 
 /// The filter of the default list. A handler has no parent, but people look for it under its instance.
 pub(super) const ROOTS: &str = "root:yes handler:no";
-/// The same during an upgrade, while a link can lead to a node that does not know the word `handler:`.
-const ROOTS_WITH_HANDLERS: &str = "root:yes";
 
 /// An entry of the navigation bar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,21 +99,15 @@ pub(crate) struct Links {
     base: String,
     /// Empty on a page that belongs to no task hub.
     pub(super) hub: String,
-    /// The filter of the default list.
-    pub(super) roots: &'static str,
 }
 
 impl Links {
     pub(crate) fn new(base: &str) -> Links {
-        Links { base: base.to_owned(), hub: String::new(), roots: ROOTS_WITH_HANDLERS }
-    }
-
-    pub(super) fn with_handler_filter(self, is_supported: bool) -> Links {
-        Links { roots: if is_supported { ROOTS } else { ROOTS_WITH_HANDLERS }, ..self }
+        Links { base: base.to_owned(), hub: String::new() }
     }
 
     pub(super) fn of_hub(&self, hub: &str) -> Links {
-        Links { base: self.base.clone(), hub: hub.to_owned(), roots: self.roots }
+        Links { base: self.base.clone(), hub: hub.to_owned() }
     }
 
     /// `path` must begin with a slash and be encoded.
@@ -139,7 +131,7 @@ impl Links {
     pub(super) fn section(&self, section: Section) -> Link {
         match section {
             Section::Overview => self.overview(),
-            Section::Orchestrations => self.list(self.roots),
+            Section::Orchestrations => self.list(ROOTS),
             Section::Health => self.page("health"),
             Section::Entities => self.page("entities"),
             Section::Schedules => self.page("schedules"),

@@ -221,7 +221,6 @@ async fn read_request(
         Method::POST => Some(Parameters::decode(&caller.read_body(body).await.map_err(problem)?)),
         _ => None,
     };
-    let links = links.with_handler_filter(caller.backend.api.has_handler_filter());
     let links = match path.optional("hub").or_else(|| query.optional("taskhub")) {
         Some(hub) => links.of_hub(hub),
         None => match caller.hubs().as_slice() {

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use self::pace::Pace;
 use crate::clock::Clock;
 use crate::dispatch::reporting::hub_metrics::HubMetrics;
-use crate::engine::command::{Feature, Purge, PurgeTarget, Waive};
+use crate::engine::command::{Purge, PurgeTarget, Waive};
 use crate::engine::read::{
     self, GetHead, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
 };
@@ -205,9 +205,7 @@ impl RetentionTask {
             let mut targets = Vec::new();
             for (mut node, _) in expired.into_iter().zip(needed).filter(|(_, is_needed)| !is_needed)
             {
-                if let Some(handler) = &node.due_handler
-                    && partition.supports(Feature::Waivers)
-                {
+                if let Some(handler) = &node.due_handler {
                     self.waive_if_deleted(hub, &node.target.instance, handler).await?;
                     continue;
                 }

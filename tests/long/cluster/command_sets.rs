@@ -17,7 +17,7 @@ async fn send(node: &TestServer, route: &str, body: Value) -> Answer {
 
 /// Cancels, and the keys of starts, need command set 11. A rule for unawaited activities needs set 12.
 async fn assert_has_baseline(node: &TestServer) {
-    let rule = send(node, "PATCH /settings", json!({ "unawaited-activities": "run" })).await;
+    let rule = send(node, "PUT /limits/orchestration/Payout", json!({ "once": true })).await;
     assert_eq!(rule.status, 204, "{rule:?}");
     let start = Request::new("PUT /orchestrations/order", json!({ "name": "Order" })).key("k");
     assert_eq!(start.send(node.addresses.http).await.status, 201);
@@ -74,7 +74,7 @@ async fn restored_cluster_has_the_baseline_without_its_third_node() {
         Cluster::prepare(ClusterOptions { partitions: 3, ..Default::default() }).await;
     for id in 1..=2 {
         let node = cluster.node(id);
-        node.unpack("tests/server/data_folder/formats/backup-288e626b.tar.gz");
+        node.unpack("tests/server/data_folder/formats/backup-b829a50e.tar.gz");
         let backups = node.data_dir().with_file_name("backups");
         let backup = backups.read_dir().unwrap().next().unwrap().unwrap().path();
         let mut restore = Command::new(harness::binary());

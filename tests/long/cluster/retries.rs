@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use durahub::engine::command::Feature;
 use futures::future::join_all;
 use harness::actions::{complete, create_timer, fail, failure, schedule_task};
 use harness::history::compact;
@@ -14,8 +13,6 @@ use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::{output_time, until_time};
 use harness::{Program, WorkerOptions};
-
-use super::command_sets::wait_for_confirmed_set;
 
 const RULE: [&str; 7] = ["hub", "limit", "default", "--activity", "*", "--retry-for", "1d"];
 
@@ -87,16 +84,14 @@ async fn two_hundred_payouts_outlast_an_outage_of_a_minute_and_a_kill() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn the_rule_waits_for_the_last_node_of_the_previous_version() {
+async fn retries_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
-    let refusal = String::from_utf8(durahub(&cluster, &RULE).stderr).unwrap();
-    assert!(refusal.contains("finish the upgrade"), "{refusal}");
     let (client, bank) = (cluster.client(1), Arc::<Bank>::default());
     let options = WorkerOptions::default().serving(&["Payout", "Race"], &["pay"]);
     let _worker = payouts(&bank).run(&client, options);
-    // A timer beside an open activity, and a resend, change other rows after the upgrade. The old replicas must agree until then.
+    // A timer beside an open activity changes other rows after the upgrade. The old replicas must agree until then.
     for number in 0..8 {
         let id = format!("race-{number}");
         client.start(&id, "Race", "").await;
@@ -111,12 +106,6 @@ async fn the_rule_waits_for_the_last_node_of_the_previous_version() {
         assert_eq!(cluster.client(3).history(&id).await, client.history(&id).await);
     }
 
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    for id in 1..=3 {
-        wait_for_confirmed_set(&cluster, id, Feature::ServerRetries.command_set()).await;
-    }
     assert!(durahub(&cluster, &RULE).status.success());
     bank.is_down.store(true, Ordering::SeqCst);
     client.start("after", "Payout", "after").await;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use durahub::engine::command::Feature;
 use harness::actions::{complete, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
@@ -11,7 +10,6 @@ use harness::wait::until_time;
 use harness::{Program, WorkerOptions};
 use serde_json::Value;
 
-use super::command_sets::wait_for_confirmed_set;
 use super::retries::durahub;
 
 /// The bank refuses payments and refunds alike. No worker has the activity `mail`.
@@ -54,7 +52,7 @@ fn count(cluster: &Cluster, filter: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn the_rules_of_undoings_wait_for_the_last_node_of_the_previous_version() {
+async fn compensations_and_repairs_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
@@ -62,37 +60,15 @@ async fn the_rules_of_undoings_wait_for_the_last_node_of_the_previous_version() 
     let options = WorkerOptions::default().serving(&["Run", "Payout", "undo", "Hasty"], &["bank"]);
     let _worker = program(&is_down).run(&client, options);
     expect(&cluster, 0, "hub handler default --orchestration Payout --on-failure undo --undoes");
-    for name in ["repaired", "waived", "purged", "restarted"] {
+    for name in ["repaired", "waived"] {
         client.start(name, "Run", &format!("{name}-payout")).await;
         client.wait(name).await;
     }
     client.start("hasty", "Hasty", "").await;
     client.wait("hasty").await;
 
-    for line in [
-        "instance repair repaired",
-        "job create repair status:failed --dry-run",
-        "instance waive waived-payout",
-        "instance list due:yes",
-        "instance list handler:no",
-        "hub limit default --orchestration Payout --once yes",
-    ] {
-        assert!(expect(&cluster, 4, line).contains("finish the upgrade"), "{line}");
-    }
-    // The old replicas would accept these commands, so the new ones must too.
-    expect(&cluster, 0, "instance purge purged-payout");
-    expect(&cluster, 0, "instance restart restarted-payout");
-    client.wait("restarted-payout").await;
-    assert!(cluster.client(3).get("purged-payout").await.is_none());
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    for id in 1..=3 {
-        wait_for_confirmed_set(&cluster, id, Feature::FamilyRepairs.command_set()).await;
-    }
     is_down.store(false, Ordering::SeqCst);
-    assert_eq!(count(&cluster, "due:yes"), 5);
+    assert_eq!(count(&cluster, "due:yes"), 2);
     expect(&cluster, 0, "hub limit default --orchestration Payout --once yes");
     expect(&cluster, 0, "instance repair repaired --start-over");
     assert_eq!(client.output_of_long_run("repaired").await, "done");
@@ -100,10 +76,6 @@ async fn the_rules_of_undoings_wait_for_the_last_node_of_the_previous_version() 
     expect(&cluster, 4, "instance purge waived-payout");
     expect(&cluster, 0, "instance waive waived-payout");
     expect(&cluster, 0, "instance purge waived-payout");
-    assert!(expect(&cluster, 4, "instance restart purged").contains("is not undone"));
-    assert!(
-        expect(&cluster, 4, "instance repair purged --start-over").contains("purged or replaced")
-    );
 
     assert!(expect(&cluster, 0, "instance steps hasty").contains("open, not awaited"));
     expect(&cluster, 0, "instance terminate hasty");

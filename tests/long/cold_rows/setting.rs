@@ -127,39 +127,26 @@ async fn snapshot_becomes_cold_files_only_on_a_node_with_the_setting() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn no_row_moves_while_a_node_has_the_previous_version() {
+async fn rows_move_beside_the_previous_version_and_survive_a_rollback() {
     let mut cluster = prepare_cluster().await;
-    let with_setting = [1, 2, 3].map(|id| cluster.options_mut(id).clone());
-    let previous = with_setting
-        .clone()
-        .map(|it| ServerOptions { program: Some(previous_binary()), ..without_setting(it) });
-    *cluster.options_mut(3) = previous[2].clone();
+    cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
+    for id in 1..=3 {
+        until("the folder has format 8", async || format_of(&cluster.data(id)) == 8).await;
+    }
 
     // Node 1 gets its rows from a snapshot, and node 2 from its log.
     get_orders_by_snapshot(&mut cluster, 1).await;
-    compact(cluster.node(1), 1);
     for id in [1, 2] {
-        assert!(!cluster.data(id).join("cold").exists(), "node {id}");
+        compact(cluster.node(id), id);
+        assert!(!files_with_input(&cluster.data(id), "order-0").is_empty(), "node {id}");
     }
 
     // Node 1 is rolled back, and then all nodes are upgraded.
-    for (id, options) in [(1, &previous[0]), (3, &with_setting[2]), (1, &with_setting[0])] {
+    for (id, program) in [(1, Some(previous_binary())), (3, None), (1, None)] {
         cluster.terminate(id).await;
-        *cluster.options_mut(id) = options.clone();
+        cluster.options_mut(id).program = program;
         cluster.restart(id).await;
         assert_has_orders(&cluster.client(id)).await;
     }
-    for id in 1..=3 {
-        let data = cluster.data(id);
-        until("the folder has the new format", async || format_of(&data) == 8).await;
-        compact(cluster.node(id), id);
-        assert!(!files_with_input(&data, "order-0").is_empty(), "node {id}");
-    }
-    assert_has_orders(&cluster.client(1)).await;
-
-    cluster.terminate(1).await;
-    *cluster.options_mut(1) = previous[0].clone();
-    let (code, log) = cluster.start_refused(1).await;
-    assert!(code == Some(1) && log.contains("format 8"), "{log}");
 }

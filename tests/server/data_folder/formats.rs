@@ -150,7 +150,7 @@ async fn use_operator_commands(server: &TestServer) {
             true => Ok("charged".to_owned()),
             false => Err(failure("Refused", "on purpose")),
         })
-        .run(&client, WorkerOptions::default());
+        .run(&client, WorkerOptions::default().serving(&["Step", "Undo", "Pay"], &["Charge"]));
 
     let schedule = json!({ "orchestration": "Pay", "everySeconds": [1] });
     operate(server, "PUT", "/limits/orchestration/Pay", json!({ "deadlineMilliseconds": 0 })).await;
@@ -179,6 +179,61 @@ async fn use_operator_commands(server: &TestServer) {
     }
     worker.stop().await;
     assert_has_operator_results(server).await;
+    use_repair_commands(server).await;
+}
+
+/// A run pays in a child. The payment fails after its retries, and so does the refund. One run is repaired, and one is waived.
+async fn use_repair_commands(server: &TestServer) {
+    let (client, is_up) = (server.client_in("operated"), Arc::new(AtomicBool::new(false)));
+    let bank_is_up = Arc::clone(&is_up);
+    let end = |result| match result {
+        Ok(_) => vec![complete(3, "paid")],
+        Err(error) => vec![fail(3, error)],
+    };
+    let worker = Program::new()
+        .orchestrator("Run", move |history| {
+            let start = || vec![start_child(1, history.input(), "Payout", "")];
+            history.result(1).map_or_else(start, end)
+        })
+        .orchestrator("Payout", move |history| {
+            let time_limit = create_timer(2, Duration::from_secs(2));
+            history.result(1).map_or_else(|| vec![schedule_task(1, "Pay", ""), time_limit], end)
+        })
+        .orchestrator("Reverse", move |history| {
+            history.result(1).map_or_else(|| vec![schedule_task(1, "Refund", "")], end)
+        });
+    let bank = move |_: &str| match bank_is_up.load(Ordering::Relaxed) {
+        true => Ok(String::new()),
+        false => Err(failure("ConnectionError", "the bank is down")),
+    };
+    let worker = worker.activity("Pay", bank.clone()).activity("Refund", bank);
+    let worker = worker.run(&client, WorkerOptions::default());
+
+    let rules = json!({ "on-failure:Payout": "Reverse", "undoes:on-failure:Payout": "yes" });
+    operate(server, "PATCH", "/settings", rules).await;
+    operate(server, "PUT", "/limits/activity/Pay", json!({ "retryForMilliseconds": -1 })).await;
+    operate(server, "PUT", "/limits/orchestration/Payout", json!({ "once": true })).await;
+    for id in ["repaired", "waived"] {
+        client.start(id, "Run", &format!("{id}-payout")).await;
+        client.wait_status(id, Failed).await;
+    }
+    is_up.store(true, Ordering::Relaxed);
+    operate(server, "POST", "/orchestrations/waived-payout/waive", Value::Null).await;
+    until("the run is repaired", async || {
+        let options = json!({ "startOver": true });
+        let pass = operate(server, "POST", "/orchestrations/repaired/repair", options).await;
+        pass["isWaiting"] == false
+    })
+    .await;
+    client.wait_status("repaired", Completed).await;
+    worker.stop().await;
+    assert_has_repair_results(server).await;
+}
+
+async fn assert_has_repair_results(server: &TestServer) {
+    assert_eq!(server.client_in("operated").output("repaired").await, "paid");
+    assert_eq!(count(server, "name:Reverse+status:failed").await, 1);
+    assert_eq!(count(server, "due:yes").await, 0);
 }
 
 async fn count(server: &TestServer, filter: &str) -> u64 {
@@ -401,9 +456,16 @@ async fn folder_of_format_6_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn folder_of_format_7_opens_whole() {
+    assert_opens_whole("format-7-b829a50e").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn folder_with_cold_rows_opens_whole() {
-    let server = assert_opens_whole("format-8-cold").await;
-    assert!(server.metric("durahub_store_cold_bytes").await > 0.0);
+    for name in ["format-8-cold", "format-8-b829a50e-cold"] {
+        let server = assert_opens_whole(name).await;
+        assert!(server.metric("durahub_store_cold_bytes").await > 0.0);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -435,4 +497,16 @@ async fn backup_of_288e626b_is_restored_whole() {
 async fn continuous_backup_of_288e626b_is_restored_whole() {
     let server = assert_opens_whole("continuous-288e626b").await;
     assert_has_operator_results(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_b829a50e_is_restored_whole() {
+    assert_opens_whole("backup-b829a50e").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn continuous_backup_of_b829a50e_is_restored_whole() {
+    let server = assert_opens_whole("continuous-b829a50e").await;
+    assert_has_operator_results(&server).await;
+    assert_has_repair_results(&server).await;
 }

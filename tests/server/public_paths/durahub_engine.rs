@@ -53,7 +53,7 @@ names!(durahub_engine::command::Command: AddRuns, AdvanceJob, AdvanceSchedule, C
     SetHubSettings, SetJobState, SetLimit, SetRetention, SignalEntity, Start, Suspend, Sweep, Terminate, TruncateOutbox,
     UpdatePermits);
 methods!(durahub_engine::command::Command: encoded_len, into_bytes, into_bytes_for, into_bytes_with_limits);
-methods!(durahub_engine::command::CompleteActivity: RUN_TIME_COMMAND_SET, run_micros, time);
+methods!(durahub_engine::command::CompleteActivity: RUN_TIME_COMMAND_SET, retry_for, run_micros, time);
 methods!(durahub_engine::command::CompleteBatch: TAGS_COMMAND_SET);
 methods!(durahub_engine::command::CompleteTurn: INHERIT_COMMAND_SET, MERGE_COMMAND_SET, processed);
 methods!(durahub_engine::command::ControlStep: control, set_control);
@@ -115,7 +115,7 @@ names!(durahub_engine::read::TextField: CustomStatus, ErrorMessage, ErrorType, I
 methods!(durahub_engine::read::TextField: from_i32, is_valid);
 methods!(durahub_engine::read::TextPattern: matches);
 methods!(durahub_engine::read::TimeRange: before, from);
-methods!(durahub_engine::read::TreeNode: more);
+methods!(durahub_engine::read::TreeNode: due_handler, more);
 methods!(durahub_engine::read::TreeNodeRef: parent, root);
 methods!(durahub_engine::read::TreeNodesAnswer: covered);
 names!(durahub_engine::read::TurnEvents: Again, Expected, Inbox);
@@ -125,11 +125,11 @@ names!(durahub_engine::repair: ChildCheck, ChildNeed, Compensation, FilteredTurn
 names!(durahub_engine::repair::ChildNeed: AnyResult, Ended, NewResult);
 methods!(durahub_engine::repair::ChildNeed: from_i32, is_valid);
 methods!(durahub_engine::repair::FilteredTurn: dropped);
-methods!(durahub_engine::repair::GetRepair: need, set_need);
+methods!(durahub_engine::repair::GetRepair: due_handler, need, set_need);
 methods!(durahub_engine::repair::Pairing: add, steps);
 methods!(durahub_engine::repair::Preview: add, add_found, forgotten_senders, include, new, steps, take_checks,
     take_searches);
-methods!(durahub_engine::repair::RepairAnswer: refusal, set_refusal, step);
+methods!(durahub_engine::repair::RepairAnswer: lost_handler, refusal, set_refusal, step);
 names!(durahub_engine::repair::StepChange: Answers, Begins, Unlocks);
 names!(durahub_engine::repair::StepEffect: ArrivesAgain, Dropped, FiresAtOnce, Forgotten, ReleasesLocks, Repeats,
     RunsAgain, SentAgain, StartsAgain, StaysFailed);

@@ -36,13 +36,7 @@ public sealed class InboxTests
         using var node = new Node { Program = isPrevious ? Setup.PreviousDurahub : Setup.Durahub };
         await node.RunAsync("--ephemeral");
         (string[] handled, _) = await ReadInOneTurnAsync(node, "a0 a1 b0 a2 b1 a3 b2", names: "abababa");
-        Assert.Equal(["a0", "a1", "a2", "a3", "b0", "b1", "b2"], handled.Order());
-
-        // The last release puts the resent events behind the carried ones.
-        if (!isPrevious)
-        {
-            Assert.Equal(["a0", "b0", "a1", "b1", "a2", "b2", "a3"], handled);
-        }
+        Assert.Equal(["a0", "b0", "a1", "b1", "a2", "b2", "a3"], handled);
     }
 
     [Fact]

@@ -187,7 +187,7 @@ impl Plan<'_> {
         let awaits_ancestor = !record.undone_with.is_empty()
             && record.requested_cancel().is_some_and(|it| it.request.follows_failure);
         let is_repeated =
-            (record.is_being_terminated() || awaits_ancestor) && self.has(Feature::Waivers);
+            (record.is_being_terminated() || awaits_ancestor) && !self.predates(Feature::Waivers);
         match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
             Some(cancel) => {
                 cancel.open_children = 0;

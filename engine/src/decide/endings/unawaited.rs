@@ -115,7 +115,7 @@ impl Plan<'_> {
             open.retain(|(_, task)| task.is_carried);
         }
         if has_left_activities(record)
-            || (record.is_terminal() && self.has(Feature::UnawaitedSteps))
+            || (record.is_terminal() && !self.predates(Feature::UnawaitedSteps))
         {
             open = TASKS.with(at).rows(self.view);
         }

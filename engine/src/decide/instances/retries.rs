@@ -132,7 +132,7 @@ impl Plan<'_> {
         }
         let mut retried = read::retried_tasks(self.view, at, record);
         retried.retain(|(item, task)| item.first_number() < next && !task.has_ended_retries());
-        if self.has(Feature::ServerRetries) || !retried.is_empty() {
+        if !self.predates(Feature::ServerRetries) || !retried.is_empty() {
             record.retries_from = next;
         }
         for (item, mut task) in retried {

@@ -33,7 +33,7 @@ impl TurnCommit {
         plan: &Plan<'_>,
         mut carried: Vec<Bytes>,
     ) -> Vec<Bytes> {
-        if carried.len() > 1 && plan.has(Feature::EventOrder) {
+        if carried.len() > 1 && !plan.predates(Feature::EventOrder) {
             let InstanceRecord { generation, history_events, .. } = self.record;
             // Most turns have received all their unread events themselves, and then need no read of the history.
             let history =

@@ -119,7 +119,7 @@ fn check_target(
     record: &InstanceRecord,
 ) -> Result<(), SkipReason> {
     let (action, filter) = (step.spec.action(), &step.spec.filter);
-    let may_drop_work = plan.has(Feature::UnawaitedSteps)
+    let may_drop_work = !plan.predates(Feature::UnawaitedSteps)
         && action.drops_unawaited(filter, record.status())
         && (step.spec.recursive || read::has_work_to_drop(plan.view, at, record));
     if !action.applies_to(record.status()) && !may_drop_work {

@@ -135,7 +135,7 @@ pub(crate) fn apply(
         renewed_timers,
         ..plan.end_generation(at, old, &Ending::Repair)
     };
-    if plan.has(Feature::ServerRetries) {
+    if !plan.predates(Feature::ServerRetries) {
         record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
     }
     plan.ask_handled_instance(at, &mut record);

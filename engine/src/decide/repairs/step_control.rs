@@ -128,7 +128,7 @@ fn change_activity(
     plan.clear_pause(&item, &task);
     if command.control() == StepControl::Resend {
         // With a new key, the activity is a new work item, to which no lease and no pause applies.
-        let item = match plan.has(Feature::ServerRetries) || item.is_later_attempt() {
+        let item = match !plan.predates(Feature::ServerRetries) || item.is_later_attempt() {
             true => item.next_attempt(),
             false => record.next_key(at),
         };

@@ -143,7 +143,7 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     let missed = schedule.record.omitted.missed - omitted_before.missed;
     if skipped + missed > 0 {
         plan.emit(Effect::RunsOmitted { hub: schedule.at.hub, skipped, missed });
-        if plan.has(Feature::OmittedRunTimes) {
+        if !plan.predates(Feature::OmittedRunTimes) {
             schedule.extend_gap(plan, Omission { skipped, missed, since, due });
         }
     }

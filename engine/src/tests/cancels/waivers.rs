@@ -1,9 +1,11 @@
 //! Tests of undoings that are due (S24). The server's tests have the refusals that need several partitions.
 
 use super::*;
-use crate::command::{BASELINE_COMMAND_SET, Purge, PurgeTarget, Repair, Restart, Revision, Waive};
+use crate::command::{Feature, Purge, PurgeTarget, Repair, Restart, Revision, Waive};
 use crate::repair::StepRef;
 use crate::tests::repairs::partition::child;
+
+const BEFORE_WAIVERS: u32 = Feature::Waivers.command_set() - 1;
 
 impl TestPartition {
     /// Lets an instance fail after a step, and ends its handler. Returns the id of the handler.
@@ -146,7 +148,7 @@ fn no_purge_frees_the_id_of_a_child_whose_undoing_is_due() {
         partition.answer("a", vec![child(1, "c")]);
         let handler = partition.leave_due("c", true, Failed);
         if is_old_command {
-            partition.command_set = BASELINE_COMMAND_SET;
+            partition.command_set = BEFORE_WAIVERS;
         }
         assert_eq!(partition.try_purge("c", false), is_old_command);
         assert!(partition.try_purge(&handler, false) && partition.try_purge("c", false));
@@ -158,7 +160,7 @@ fn other_handlers_and_older_commands_keep_their_rules() {
     for undoes in [false, true] {
         let mut partition = with_handler("n", undoes);
         if undoes {
-            partition.command_set = BASELINE_COMMAND_SET;
+            partition.command_set = BEFORE_WAIVERS;
         }
         let handler = partition.leave_due("a", true, Failed);
         assert!(partition.try_purge(&handler, true) && partition.try_restart("a"));
@@ -168,7 +170,7 @@ fn other_handlers_and_older_commands_keep_their_rules() {
 #[test]
 fn a_handler_that_an_older_version_has_deleted_can_be_waived() {
     let mut partition = with_handler("n", true);
-    let newest = std::mem::replace(&mut partition.command_set, BASELINE_COMMAND_SET);
+    let newest = std::mem::replace(&mut partition.command_set, BEFORE_WAIVERS);
     let handler = partition.leave_due("a", true, Failed);
     assert!(partition.try_purge(&handler, true));
     partition.command_set = newest;

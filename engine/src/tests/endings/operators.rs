@@ -5,8 +5,9 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::{EndingSimulation, HUB, SECOND};
 use crate::Command;
 use crate::command::{
-    AdvanceJob, Cancel, ControlStep, Feature, ForceTerminate, Purge, PurgeTarget, Repair,
-    RepairOptions, Restart, Revision, SendEvent, Terminate, Waive,
+    AdvanceJob, Cancel, ControlStep, Feature, ForceTerminate, PlannedChild, Purge, PurgeTarget,
+    Repair, RepairFamily, RepairOptions, RepairPlan, RepairWay, Restart, Revision, SendEvent,
+    Terminate, Waive,
 };
 use crate::event::failure;
 use crate::read::{self, ListFilter, ListOrder};
@@ -23,7 +24,10 @@ impl EndingSimulation {
             self.waive_a_handler();
         }
         if self.has(Feature::FamilyRepairs) && self.random.one_in(2) {
-            self.repair_a_family();
+            match self.hashes.is_some() || self.random.one_in(4) {
+                true => self.follow_any_plan(),
+                false => self.repair_a_family(),
+            }
         }
         let instance = self.random_instance();
         let command = self.random_request(&instance);
@@ -53,6 +57,39 @@ impl EndingSimulation {
             let result = self.request(&instance, Command::RepairFamily(command));
             assert!(result.is_ok() || !is_fresh, "the repair of {instance} is refused: {result:?}");
         }
+    }
+
+    /// The rules of the planner may change, so the hashes must not depend on them. Any plan can also be an outdated one.
+    fn follow_any_plan(&mut self) {
+        let instance = self.random_instance();
+        let options = RepairOptions {
+            repeats_failed: self.random.one_in(2),
+            defers_children: self.random.one_in(2),
+            ..Default::default()
+        };
+        let (at, plan) = (key(&instance), self.random_plan(&instance, 3));
+        let command = RepairFamily { at, plan, options, reason: None };
+        let _ = self.request(&instance, Command::RepairFamily(command));
+    }
+
+    fn random_plan(&mut self, instance: &str, levels: u32) -> RepairPlan {
+        let record = self.record(instance).unwrap_or_default();
+        let way = match record.is_terminal() {
+            false if !record.has_run => RepairWay::Report,
+            false => RepairWay::TakeBack,
+            true if self.random.one_in(3) => RepairWay::StartOver,
+            true => RepairWay::Continue,
+        };
+        let mut children = Vec::new();
+        let known = read::children(self.rows_of(instance), &key(instance), record.generation);
+        for (item, child) in known {
+            if levels > 0 && !self.random.one_in(3) {
+                let plan = self.random_plan(&child.instance, levels - 1);
+                children.push(PlannedChild { number: item.number, plan });
+            }
+        }
+        let generation = record.generation;
+        RepairPlan { way: way.into(), generation, children, time: self.now, job: 0 }
     }
 
     fn waive_a_handler(&mut self) {

@@ -172,7 +172,6 @@ impl Api {
         plan: &Plan,
         new_schedules: NewSchedules,
     ) -> Result<Vec<String>, Status> {
-        self.check_support(plan.limits.iter())?;
         let (hub, mut warnings) = (self.view(name, false).await?, Vec::new());
         if !plan.settings.is_empty() {
             warnings = self.set_settings(name, &plan.settings).await?.warnings;

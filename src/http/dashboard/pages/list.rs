@@ -97,10 +97,6 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 .list(format!("{} {key}:{value}", others.collect::<Vec<_>>().join(" ")).trim()),
         );
     }
-    // A bookmark of the default list must work while a node has not reported its version.
-    if filter == ROOTS && page.links.roots != ROOTS {
-        return redirect(&page.links.section(Section::Orchestrations));
-    }
     // An update of the page contains the time of its first row, so that new instances do not move the rows.
     let (token, newest) = (page.query.get("page"), Time::parse(page.query.get("newest")));
     let found = match hub.search(filter, token, PAGE_ROWS, newest).await {
@@ -181,7 +177,7 @@ fn summary(page: &Page, filter: &str, count: String) -> Markup {
 fn controls(page: &Page, filter: &str) -> Markup {
     let (links, now) = (&page.links, Time::now());
     let views = [
-        ("Roots", links.roots),
+        ("Roots", ROOTS),
         ("All", ""),
         ("Running", "status:pending,running"),
         ("Retrying", "retrying:yes"),

@@ -10,7 +10,7 @@ use harness::wait::until_time;
 
 use super::bucket::{Bucket, empty_listing};
 use super::location::Drive;
-use super::{STORED, count_in_logs, lead_metadata, wait_for_backups};
+use super::{STORED, lead_metadata, wait_for_backups};
 use crate::cluster::runbook::printed;
 
 /// The numbers of clusters in the names of a location.
@@ -186,63 +186,4 @@ async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_ve
     assert_eq!(numbers(&drive).len(), 1);
     assert_eq!(drive.location.periods().len(), 1);
     assert_eq!(drive.location.restored(&[]).await, "abc");
-}
-
-/// Restarts the nodes 2 and 3 together.
-async fn restart_two_with(cluster: &mut Cluster, program: Option<PathBuf>) {
-    for id in 2..=3 {
-        cluster.kill9(id);
-        cluster.options_mut(id).program.clone_from(&program);
-    }
-    cluster.start_nodes(2..=3).await;
-}
-
-/// Version 0.1.1 changes its number when a node with a lower id registers, and then stores backups without end.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn upgrade_ends_the_endless_backups_of_the_previous_version() {
-    let drive = Drive::new();
-    let mut cluster = drive.location.prepare(ClusterOptions::default()).await;
-    (1..=3).for_each(|id| cluster.options_mut(id).program = Some(previous_binary()));
-    cluster.add_args(&["--backup-keep=2"]);
-    cluster.start_nodes(2..=3).await;
-    wait_for_backups(&cluster, 1).await;
-    let first = drive.names("scheduled").remove(0);
-
-    // The loop needs a chain from before the registration of node 1. Version 0.1.1 begins one only when this node has
-    // connected, a moment before it registers. To win this race each time, the present version begins the chain.
-    restart_two_with(&mut cluster, None).await;
-    drive.location.next_moment_by(&cluster, 2, 0).await;
-    restart_two_with(&mut cluster, Some(previous_binary())).await;
-    cluster.restart(1).await;
-    cluster.wait_for_recorded_start(1, 1, 1).await;
-    // Only a new leader of the metadata reads the number again.
-    lead_metadata(&cluster, 2).await;
-    lead_metadata(&cluster, 1).await;
-    cluster.client(1).start("a", "Greet", "").await;
-    wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 5).await;
-    assert_eq!(numbers(&drive).len(), 2);
-
-    for id in 1..=3 {
-        restart_with(&mut cluster, id, None).await;
-    }
-    let_schedule_run(&cluster, 3).await;
-    drive.location.add_moment(&cluster, "b").await;
-    let stored = count_in_logs(&cluster, STORED);
-    let_schedule_run(&cluster, 1).await;
-    drive.location.add_moment(&cluster, "c").await;
-    assert_eq!(count_in_logs(&cluster, STORED), stored);
-    (1..=3).for_each(|id| cluster.kill9(id));
-    let chain = drive.path().join(drive.names("chain").remove(0));
-    assert_eq!(drive.location.restored(&["--from", chain.to_str().unwrap()]).await, "abc");
-
-    cluster.add_args(&["--backup-every=1s"]);
-    cluster.start_nodes(1..=3).await;
-    until_time(CLUSTER_LIMIT, "the files with the first number expire", async || {
-        !drive.path().join(&first).exists() && !chain.join("0000000001.log").exists()
-    })
-    .await;
-    (1..=3).for_each(|id| cluster.kill9(id));
-    let (_, output) = drive.location.try_restore(&[]).await;
-    assert!(!printed(&output, 0).contains("several clusters"));
 }

@@ -133,13 +133,14 @@ pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
 impl Plan<'_> {
     /// See [`InstanceRecord::handler_before_purge`].
     pub(crate) fn outlasts_purge(&self, record: &InstanceRecord) -> bool {
-        self.has(Feature::Waivers) && record.handler_before_purge().is_some()
+        !self.predates(Feature::Waivers) && record.handler_before_purge().is_some()
     }
 
     /// Retention waits for the activities that an orchestration has not awaited, and for an undoing that is due.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         read::has_unawaited_activities(self.view, at, record)
-            || (self.has(Feature::Waivers) && read::due_handler(self.view, at, record).is_some())
+            || (!self.predates(Feature::Waivers)
+                && read::due_handler(self.view, at, record).is_some())
     }
 
     /// Deletes an orchestration.

@@ -3,7 +3,7 @@
 use durahub_proto::own::{self, Overlap, ScheduleGap};
 
 use super::SECOND;
-use crate::command::{AddRuns, BASELINE_COMMAND_SET, PauseSchedule, PutSchedule};
+use crate::command::{AddRuns, Feature, PauseSchedule, PutSchedule};
 use crate::state::{PlannedRun, ScheduleRecord};
 use crate::tests::builders::key;
 use crate::tests::partition::TestPartition;
@@ -173,9 +173,9 @@ fn a_gap_ends_when_the_schedule_has_no_further_times() {
 }
 
 #[test]
-fn a_command_of_the_last_release_stores_no_gap() {
+fn a_command_of_an_old_log_stores_no_gap() {
     let mut leader = Leader::default();
-    leader.partition.command_set = BASELINE_COMMAND_SET;
+    leader.partition.command_set = Feature::OmittedRunTimes.command_set() - 1;
     leader.put(every(DAY, Overlap::Skip));
     leader.run_until(2 * DAY);
     let record = leader.record();
