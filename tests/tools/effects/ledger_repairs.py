@@ -10,7 +10,6 @@ of an order that runs or has completed, and a reset that keeps refunded steps.
 import functools
 import itertools
 import json
-import os
 import time
 from collections import Counter
 
@@ -18,8 +17,6 @@ from checker import require
 from hub import Refused
 from ledger import HANDLER, Key, LedgerCase, effective_keys, run_of
 
-# Version 0.1.1 has no waivers, no rule `once`, and no retries by the server.
-IS_OLD_SERVER = os.environ.get("EFFECT_OLD_SERVER") == "1"
 JOB_DELAY_SECONDS = 10
 ORDER = "purchase"
 STOPPED = ("failed", "terminated")
@@ -60,7 +57,7 @@ class RepairCase(LedgerCase):
         # A job waits before it begins, so few programs have one.
         self.may_run_job = int(self.root[1:]) % 40 == 1
         self.may_excuse = chance() < 0.4
-        self.runs_once = chance() < 0.3 and not IS_OLD_SERVER
+        self.runs_once = chance() < 0.3
         if self.runs_once:
             self.hub.send("PUT", f"/limits/orchestration/{choice([ORDER, '*'])}", {"once": True})
         if self.has_retries:
@@ -230,13 +227,13 @@ class RepairCase(LedgerCase):
     def repair_handler(self, handler, way):
         instance = handler["instanceId"]
         body = {"restart": {}, "rewind": {"repeatFailed": True}, "reset": {"to": "0"}, "copy": {"newId": True}}[way]
-        if self.random.random() < 0.3 and not IS_OLD_SERVER:
+        if self.random.random() < 0.3:
             body["undoAnyway"] = True
         is_accepted = self.post(f"{way}_handler", instance, "restart" if way == "copy" else way, body)
         require(not (is_accepted and instance in self.waived), 10, f"{instance} was waived, but runs again")
 
     def waive(self):
-        if not IS_OLD_SERVER and (handler := self.pick_handler()):
+        if handler := self.pick_handler():
             instance = handler["instanceId"]
             require(self.post("waive", instance, "waive") or not self.hub.find(instance), 10, f"{instance} cannot be waived")
             self.waived.add(instance)
@@ -253,8 +250,7 @@ class RepairCase(LedgerCase):
         self.twice("purge_order", self.root, lambda: self.hub.call("DELETE", self.root))
 
     def due(self):
-        query = f"name:{HANDLER} status:failed" if IS_OLD_SERVER else "due:yes"
-        return {it["instanceId"] for it in self.hub.read_all("/orchestrations", q=query)}
+        return {it["instanceId"] for it in self.hub.read_all("/orchestrations", q="due:yes")}
 
     def expire(self):
         """Lets the retention delete what it may. Nothing must run meanwhile, or a shipment could expire unseen."""

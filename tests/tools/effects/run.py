@@ -5,7 +5,7 @@
 Each seed from FIRST up to END is one case. In the ledger, an even seed also has a family, and `families` runs only those.
 The worker gets a folder, and then pairs of an endpoint and a task hub.
 In each third case, the server retries activities. This needs a worker that gives each call a key, and says so in its first line.
-EFFECT_CASES_AT_ONCE sets how many cases run at the same time. EFFECT_OLD_SERVER=1 leaves out what version 0.1.1 lacks.
+EFFECT_CASES_AT_ONCE sets how many cases run at the same time.
 """
 
 import os
@@ -24,7 +24,7 @@ from checker import Violation
 from hub import Hub, HubWithKills
 from ledger import LedgerCase
 from ledger_family import FamilyCase, never_seen
-from ledger_repairs import IS_OLD_SERVER, RepairCase
+from ledger_repairs import RepairCase
 from scenes import Scene
 
 # Each case has a task hub of its own, because it changes settings and limits.
@@ -46,7 +46,7 @@ def main():
     kind, with_kills, _ = sys.argv[1].partition("-with-kills")
     classes, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
     seeds = range(*map(int, sys.argv[2].split("..")))
-    has_families = kind in ("ledger", "families") and not IS_OLD_SERVER
+    has_families = kind in ("ledger", "families")
     families = [(seed, FamilyCase) for seed in seeds if has_families and seed % 2 == 0]
     cases = sorted([(seed, classes[seed % len(classes)]) for seed in seeds if classes] + families, key=lambda it: it[0])
     nodes = [it.split(",") for it in sys.argv[3:separator]]
@@ -60,7 +60,7 @@ def main():
 
     def run_case(seed, new_case):
         hub = hubs.get()
-        has_retries = seed % 3 == 0 and "with keys" in greeting and not IS_OLD_SERVER
+        has_retries = seed % 3 == 0 and "with keys" in greeting
         case = new_case(seed, hub, folder, has_retries)
         try:
             case.run()
