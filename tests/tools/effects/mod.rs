@@ -1,6 +1,8 @@
 //! Random programs under the actions of a random operator, with real workers. `checker.py` compares their side effects with
 //! what the operator was told.
 //!
+//! The tests `ledger_of_races` and `ledger_with_hidden_ends` run programs that give steps up, and `race_oracle.py` judges those.
+//!
 //! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
 //! tests of cancels and of the ledger also kill nodes.
 
@@ -19,8 +21,31 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const TIME_BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
+const KINDS_WITH_KILLS: [&str; 4] = ["cancels", "ledger", "races", "hidden-ends"];
+
 /// `kind` is `repairs`, `cancels`, `ledger` or `scenes`.
 async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
+    let mut command = Command::new("python3");
+    command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
+    command.current_dir(worker.get_current_dir().unwrap_or_else(|| Path::new(ROOT)));
+    run_script(command, kind, default_seeds, Some(worker)).await;
+}
+
+/// `kind` is `races` or `hidden-ends`. This script has its own worker.
+async fn run_races(kind: &str, default_seeds: Range<u32>) {
+    if !skipped() {
+        let sdk = Sdk::python();
+        sdk.install();
+        run_script(sdk.command("../../effects/race_run.py"), kind, default_seeds, None).await;
+    }
+}
+
+async fn run_script(
+    mut command: Command,
+    kind: &str,
+    default_seeds: Range<u32>,
+    worker: Option<Command>,
+) {
     let seeds = std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
         let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
         first.parse().unwrap()..end.parse().unwrap()
@@ -34,15 +59,14 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
         server = TestServer::start().await;
         vec![&server]
     };
-    let has_kills = matches!(kind, "cancels" | "ledger") && nodes.len() > 1;
-    let mut command = Command::new("python3");
-    command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
+    let has_kills = KINDS_WITH_KILLS.contains(&kind) && nodes.len() > 1;
     command
         .arg(if has_kills { format!("{kind}-with-kills") } else { kind.to_owned() })
         .arg(format!("{seeds:?}"));
     command.args(nodes.iter().map(|it| format!("{},{}", it.addresses.grpc, it.addresses.http)));
-    command.arg("--").arg(worker.get_program()).args(worker.get_args());
-    command.current_dir(worker.get_current_dir().unwrap_or_else(|| Path::new(ROOT)));
+    if let Some(worker) = worker {
+        command.arg("--").arg(worker.get_program()).args(worker.get_args());
+    }
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
 
     let limit = PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100);
@@ -106,6 +130,16 @@ async fn cancels_provider() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ledger() {
     run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..80).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ledger_of_races() {
+    run_races("races", 0..200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ledger_with_hidden_ends() {
+    run_races("hidden-ends", 200..260).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
