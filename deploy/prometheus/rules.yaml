@@ -206,7 +206,7 @@ groups:
         expr: sum by (namespace, job, hub) (increase(durahub_handlers_failed_total[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A handler of the task hub {{ $labels.hub }} has failed, so the steps of an instance may not be undone."
+          summary: "A handler of the task hub {{ $labels.hub }} has failed, so the steps of an instance may not be undone. A running parent of that instance waits for this compensation."
           runbook: "docs/alerts.md#durahubhandlerfailed"
       - alert: DurahubUndoingSlow
         expr: max by (namespace, job, hub) (durahub_longest_undoing_seconds) > 300

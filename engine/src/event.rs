@@ -394,6 +394,31 @@ pub struct EventExtension {
     #[doc(hidden)]
     #[prost(uint32, tag = "50003")]
     pub attempts: u32,
+    /// For the failure of a step: an [`EarlyEnd`], or 0.
+    #[doc(hidden)]
+    #[prost(int32, tag = "50004")]
+    pub early_end: i32,
+    /// For a request that a repair has removed, and that the code has made again: the turn that made it first. Otherwise 0.
+    #[doc(hidden)]
+    #[prost(uint32, tag = "50005")]
+    pub turn: u32,
+}
+
+/// Why a step has got no further attempt, although a rule or a repair would have given it one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum EarlyEnd {
+    /// The last timer before the failure may have won a race against the step.
+    Timer = 1,
+    /// The orchestration is being terminated.
+    Termination = 2,
+    /// In the turn after a repair, the code has done something else than to wait for the step.
+    Repair = 3,
+}
+
+/// Appends the fields that only the server reads to an encoded event.
+pub(crate) fn extended(event: &[u8], extension: EventExtension) -> Bytes {
+    [event, &extension.encode_to_vec()].concat().into()
 }
 
 /// A field of `eventRaised` that only the server reads. Workers ignore it.

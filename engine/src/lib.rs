@@ -98,6 +98,8 @@ pub use apply::apply_with_clock;
 pub use apply::{Applied, apply};
 pub use command::{Command, Stamp};
 pub use effect::Effect;
+#[doc(hidden)]
+pub use event::EarlyEnd;
 pub use event::{Event, EventExtension};
 pub use ledger::{PermitLedger, PermitRefusal};
 pub use reply::{CommandResult, Rejection, Reply, decode as decode_answer};

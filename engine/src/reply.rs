@@ -313,6 +313,16 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
+    /// The start would replace an orchestration whose compensation has not completed.
+    #[doc(hidden)]
+    #[error(
+        "orchestration instance already exists: {instance}; its compensation has not completed, so a new start could repeat a step \
+         that is still in effect; finish it with `durahub instance repair`, or waive it, and then start again"
+    )]
+    UnfinishedCompensation {
+        /// Id of the instance.
+        instance: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -436,6 +446,7 @@ results! {
     141 => Err Rejection::Cancelled { instance: instance };
     142 => Err Rejection::Undoing { instance: instance };
     150 => Err Rejection::RunsOnce { instance: instance };
+    160 => Err Rejection::UnfinishedCompensation { instance: instance };
 }
 
 #[cfg(test)]

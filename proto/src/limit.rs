@@ -58,6 +58,14 @@ impl Limit {
         }
     }
 
+    /// Returns what remains when the limit is lifted. Without `once`, the next run of a payout could pay again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lifted(self) -> Limit {
+        let Limit { kind, name, per_tag, once, .. } = self;
+        Limit { kind, name, per_tag, once: once.filter(|it| *it), ..Default::default() }
+    }
+
     /// Time after which an activity without a result is sent again.
     pub fn lease(&self) -> Option<Duration> {
         self.lease_milliseconds.map(Duration::from_millis)

@@ -51,6 +51,7 @@ use tonic::Status;
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
+use crate::engine::command::Feature;
 use crate::engine::state::{entity_id_length, excess_id_bytes};
 use crate::engine::{Command, CommandResult, HubId, Rejection, Reply, decode_answer, read};
 use crate::partition::Partitions;
@@ -178,6 +179,11 @@ impl Api {
             "{log_message}"
         );
         Ok(())
+    }
+
+    /// Whether all nodes of the cluster know a feature.
+    fn supports(&self, feature: Feature) -> bool {
+        self.0.metadata.supports(feature)
     }
 
     /// What `Hello` announces (R10.1).

@@ -18,7 +18,9 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::NotFound { .. } => ErrorReason::InstanceNotFound,
         Rejection::NoSchedule { .. } => ErrorReason::ScheduleNotFound,
         Rejection::HubDeleted => ErrorReason::HubNotFound,
-        Rejection::AlreadyExists { .. } | Rejection::RunsOnce { .. } => ErrorReason::InstanceExists,
+        Rejection::AlreadyExists { .. }
+        | Rejection::RunsOnce { .. }
+        | Rejection::UnfinishedCompensation { .. } => ErrorReason::InstanceExists,
         Rejection::ScheduleExists { .. } => ErrorReason::ScheduleExists,
         Rejection::InvalidReusePolicy => ErrorReason::InvalidRequest,
         Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => ErrorReason::QueueFull,

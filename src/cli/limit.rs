@@ -14,7 +14,7 @@ use super::hub_name::HubFlag;
 use super::output;
 use crate::input::{choice, duration};
 use crate::policy::limit_options::{
-    LIMIT_OPTIONS, NEVER, OFF, list_text, retry_time_text, time_or_never_text,
+    LIMIT_OPTIONS, NEVER, OFF, lift_notes, list_text, retry_time_text, time_or_never_text,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -54,7 +54,7 @@ pub(super) struct LimitArgs {
     per_tag: Option<String>,
     #[command(flatten)]
     options: OptionArgs,
-    /// Remove the limit.
+    /// Remove all options of the limit, except `--once yes`.
     #[arg(long, conflicts_with_all = option_names())]
     lift: bool,
     /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
@@ -125,10 +125,11 @@ impl LimitArgs {
         let per_tag = self.per_tag.unwrap_or_default();
         let target = own::Limit { kind: kind.into(), name, per_tag, ..Default::default() };
         let old = stored.iter().flat_map(|it| &it.limit).find(|it| it.has_same_target(&target));
-        let mut limit = match old {
-            Some(old) if !self.lift => old.clone(),
-            _ => target.clone(),
-        };
+        let mut limit = old.unwrap_or(&target).clone();
+        if self.lift {
+            lift_notes(&limit).iter().for_each(|note| output::note(note));
+            limit = limit.lifted();
+        }
         for option in LIMIT_OPTIONS {
             if let Some(text) = self.options.0.get(option.name) {
                 (option.set)(&mut limit, text)

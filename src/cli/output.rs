@@ -218,6 +218,7 @@ fn ending_rows(ending: &Ending) -> impl Iterator<Item = (&'static str, String)> 
     let handler = ending.handler_instance_id.as_ref().zip(ending.handler_status);
     let rows = [
         ("Cancelled", ending.cancelled_at.map(|at| time(Some(&at.into())) + &reason)),
+        ("Stopped", ending.late_stop_text()),
         ("Deadline", ending.deadline_at.map(|at| time(Some(&at.into())))),
         ("Handler", handler.map(|(id, status)| format!("{id} ({})", status.name()))),
         ("Handler of", ending.handler_of.clone()),

@@ -1,7 +1,7 @@
 //! What the server knows about each SDK, because its workers and clients do not say it.
 //!
-//! The gRPC library sends its name in the header `user-agent`. [`detect`] is the only function that reads this text, and
-//! this file is the only place that tells the SDKs apart.
+//! The gRPC library sends its name in the header `user-agent`. This file is the only place that reads this text, and
+//! that tells the SDKs apart.
 
 pub(crate) use durahub_proto::peer::WorkerSdk;
 use durahub_proto::wire;
@@ -14,8 +14,7 @@ pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> W
     let states_limits = request.max_concurrent_orchestration_work_items > 0
         || request.max_concurrent_activity_work_items > 0;
     let uses = |library| user_agent.contains(library);
-    // On .NET Framework, the SDK uses the older library Grpc.Core.
-    let is_dotnet = uses("grpc-dotnet") || uses("grpc-csharp");
+    let is_dotnet = is_dotnet(user_agent);
     match () {
         () if uses("grpc-java") && states_limits => WorkerSdk::JavaWithLimits,
         () if uses("grpc-java") => WorkerSdk::Java,
@@ -28,6 +27,11 @@ pub(crate) fn detect(user_agent: &str, request: &wire::GetWorkItemsRequest) -> W
         () if uses("grpc-python") && states_limits => WorkerSdk::Python,
         () => WorkerSdk::Other,
     }
+}
+
+/// On .NET Framework, the SDK uses the older library Grpc.Core.
+fn is_dotnet(user_agent: &str) -> bool {
+    user_agent.contains("grpc-dotnet") || user_agent.contains("grpc-csharp")
 }
 
 /// Says how a worker gets only the names that it knows.
@@ -91,6 +95,9 @@ pub(crate) struct SdkHabits {
     pub(crate) stops_at_continue_as_new: bool,
     /// At continue-as-new, it sends its unread events to its own instance, and carries over only later ones (R4.58).
     pub(crate) resends_events: bool,
+    /// It reports the end of its code at once, even while a step, a timer or a wait for an event is open. Retries and repairs then
+    /// trust an empty answer, so set this only if `tests/tools/workers/ends` shows it.
+    pub(crate) reports_ends: bool,
     /// Its client cannot handle the response to a wait that has no state (R2.36).
     pub(crate) needs_error_for_missing_instance: bool,
 }
@@ -114,12 +121,18 @@ impl SdkHabits {
         let go = SdkHabits { starts_out_of_order: true, empty_filters_accept_all: true, ..known };
         match sdk {
             WorkerSdk::Unspecified | WorkerSdk::Other => SdkHabits::default(),
-            WorkerSdk::Python => {
-                SdkHabits { has_few_threads: true, enforces_capacity: true, ..known }
-            }
-            WorkerSdk::Javascript => {
-                SdkHabits { drops_results: true, prefers_whole_turns: true, ..known }
-            }
+            WorkerSdk::Python => SdkHabits {
+                has_few_threads: true,
+                enforces_capacity: true,
+                reports_ends: true,
+                ..known
+            },
+            WorkerSdk::Javascript => SdkHabits {
+                drops_results: true,
+                prefers_whole_turns: true,
+                reports_ends: true,
+                ..known
+            },
             WorkerSdk::Dotnet => SdkHabits { cancels_items: true, ..dotnet },
             WorkerSdk::Provider => SdkHabits { enforces_capacity: true, ..dotnet },
             WorkerSdk::Java => SdkHabits {
@@ -152,7 +165,14 @@ impl SdkHabits {
 
     /// The habits of the caller of a completion, or of a client.
     pub(crate) fn of_caller(user_agent: &str) -> SdkHabits {
-        SdkHabits::of(detect(user_agent, &Default::default()))
+        // Only a stream shows the version of an SDK, and the habits of a completion do not depend on it.
+        let sdk = match detect(user_agent, &Default::default()) {
+            WorkerSdk::Other if user_agent.contains("grpc-python") => WorkerSdk::Python,
+            sdk => sdk,
+        };
+        let habits = SdkHabits::of(sdk);
+        // A proxy can add the name of its own library.
+        SdkHabits { reports_ends: habits.reports_ends && !is_dotnet(user_agent), ..habits }
     }
 
     /// Makes the leader look for repeated requests. It does not if a turn continues as new with the ids 0 to n (R4.26), so
@@ -191,6 +211,22 @@ mod tests {
             ("", [WorkerSdk::Other; 2]),
         ] {
             assert_eq!([&plain, &newer].map(|it| detect(user_agent, it)), sdks, "{user_agent}");
+        }
+    }
+
+    #[test]
+    fn only_python_and_javascript_are_trusted_to_report_an_end() {
+        for (user_agent, reports_ends) in [
+            ("grpc-python/1.76.0 grpc-c/51.0.0", true),
+            ("grpc-node-js/1.14.0", true),
+            ("grpc-dotnet/2.67.0", false),
+            ("grpc-dotnet/2.67.0 grpc-node-js/1.14.0", false),
+            ("grpc-csharp/2.46.6 grpc-python/1.76.0", false),
+            ("grpc-java-netty/1.59.0", false),
+            ("grpc-go/1.60.1", false),
+            ("", false),
+        ] {
+            assert_eq!(SdkHabits::of_caller(user_agent).reports_ends, reports_ends, "{user_agent}");
         }
     }
 }

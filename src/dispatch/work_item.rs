@@ -202,11 +202,12 @@ fn read_activity(
     if task.is_cancelled {
         return Some(ReadItem::Postponed(CANCELLED_PAUSE));
     }
+    let is_unwanted = read::is_attempt_unwanted(view, &item, &task);
     let ActionKey { at, generation, number } = item;
     let orchestration =
         options.has_orchestration_tags.then(|| read_caller(view, &at, generation)).flatten();
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
-    if task.has_ended_retries() {
+    if is_unwanted {
         let command = Command::WithdrawAttempt(WithdrawAttempt { task: id });
         return Some(ReadItem::Withdrawn(Box::new(command)));
     }

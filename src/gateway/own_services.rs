@@ -393,8 +393,10 @@ impl HandlerService for OwnServices {
         request: Request<own::WaiveHandlerRequest>,
     ) -> RpcResult<own::WaiveHandlerResponse> {
         let describe = |it: own::WaiveHandlerRequest| Ok(WaiveHandler { id: it.instance_id });
-        let Done { output: handler_id, no_effect, .. } = self.apply(request, describe).await?.1;
-        Ok(Response::new(own::WaiveHandlerResponse { handler_id, was_waived: no_effect.is_some() }))
+        let Done { output: handler_id, no_effect, warnings } =
+            self.apply(request, describe).await?.1;
+        let was_waived = no_effect.is_some();
+        Ok(Response::new(own::WaiveHandlerResponse { handler_id, was_waived, warnings }))
     }
 }
 

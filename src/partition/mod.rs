@@ -3,10 +3,12 @@
 //! - [`Partitions`]: finds the partition of an instance;
 //! - [`state_machine`]: runs the engine as the state machine of a partition;
 //! - [`reader`]: reads a partition from any node;
+//! - [`compensations`]: says whether an unfinished compensation needs an instance;
 //! - [`change_tag`]: says whether an instance has changed;
 //! - [`watch`]: notifies calls that wait for an instance.
 
 pub(crate) mod change_tag;
+pub(crate) mod compensations;
 pub(crate) mod reader;
 pub mod state_machine;
 pub(crate) mod watch;

@@ -94,6 +94,29 @@ pub(crate) async fn read_tree_level(
     Ok(nodes)
 }
 
+/// Whether a descendant of `root` meets a condition.
+///
+/// # Errors
+/// If a partition has no leader with a quorum.
+pub(crate) async fn has_descendant(
+    partitions: &Partitions,
+    hub: HubId,
+    root: &TreeNode,
+    condition: impl Fn(&TreeNode) -> bool,
+) -> Result<bool, Error> {
+    let mut known = BTreeSet::from([root.target.instance.clone()]);
+    let mut level = root.children.clone();
+    while !level.is_empty() {
+        let mut nodes = read_tree_level(partitions, hub, level).await?;
+        if nodes.iter().any(&condition) {
+            return Ok(true);
+        }
+        nodes.retain(|child| known.insert(child.target.instance.clone()));
+        level = nodes.into_iter().flat_map(|child| child.children).collect();
+    }
+    Ok(false)
+}
+
 /// Adds the children of an instance's earlier generations. They can be in any partition.
 ///
 /// # Errors

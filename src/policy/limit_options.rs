@@ -35,6 +35,20 @@ pub(crate) struct LimitOption {
     pub(crate) set: fn(&mut Limit, &str) -> Result<(), &'static str>,
 }
 
+/// Says what [`Limit::lifted`] removes, and what it keeps.
+pub(crate) fn lift_notes(limit: &Limit) -> Vec<String> {
+    let (lifted, resumed) = (limit.clone().lifted(), limit.clone().with_pause(false));
+    let options = LIMIT_OPTIONS.iter().filter(|it| (it.get)(&lifted).is_none());
+    let options = options.filter_map(|it| Some(format!("{} {}", it.name, (it.get)(&resumed)?)));
+    let removed: Vec<_> =
+        options.chain(limit.is_paused().then(|| "the pause".to_owned())).collect();
+    let notes = [
+        (!removed.is_empty()).then(|| format!("this removes {}", removed.join(", "))),
+        lifted.once.map(|_| "the rule once stays; to end it, set once to no".to_owned()),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
 impl LimitOption {
     /// Returns the pattern and the value that apply to `target` if it has no value of its own.
     pub(crate) fn inherited<'a>(

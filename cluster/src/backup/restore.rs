@@ -17,7 +17,7 @@ use crate::hash::mix;
 use crate::machine::{Changes, Rows};
 use crate::metadata::RESERVED;
 use crate::node::data_dir::{NodeIdentity, RestoredDir};
-use crate::node::identity::wanted_format;
+use crate::node::identity::FORMAT;
 use crate::node::join::{check_members, cluster_of_members};
 use crate::raft::restored_state;
 use crate::store::cold::ColdGroup;
@@ -71,7 +71,7 @@ impl Restore {
         };
         members.entry(node).or_insert_with(|| config.options.peer_address.clone());
         let identity = NodeIdentity {
-            format: wanted_format(&config.options),
+            format: FORMAT,
             cluster: format!("{cluster:032x}"),
             node,
             partitions: point.partitions,

@@ -9,27 +9,18 @@ use durahub_proto::peer::Hello;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::config::Options;
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::store::files::replace_file;
 use crate::transport::PROTOCOL;
 
-/// Newest format of the data folder that this version can read.
-pub const FORMAT: u32 = COLD_FORMAT;
-
-/// First format that may have cold files. Only a node that moves rows raises its folder to it.
-pub(crate) const COLD_FORMAT: u32 = 8;
-
-/// Newest format without cold files.
+/// Newest format of the data folder that this version can read. A folder gets it when all nodes of the cluster know it.
 ///
-/// Formats 5 to 7 have the files of format 4. But an older version would misread their rows and their log, and must refuse them.
-const PLAIN_FORMAT: u32 = 7;
+/// Formats 5 to 7, and 9, add no files. But an older version would misread their rows and their log, and must refuse them.
+pub const FORMAT: u32 = 9;
 
-/// The format that a folder gets when all nodes of the cluster know it.
-pub(crate) fn wanted_format(options: &Options) -> u32 {
-    if options.cold_tables.is_empty() { PLAIN_FORMAT } else { COLD_FORMAT }
-}
+/// First format that may have cold files.
+pub(crate) const COLD_FORMAT: u32 = 8;
 
 /// First format with one database per shard. A new node of a cluster begins with it, so that it can still be rolled back.
 pub(super) const SHARDS_FORMAT: u32 = 4;

@@ -23,7 +23,7 @@ use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
 use crate::node::data_dir::{DataDir, NodeIdentity};
-use crate::node::identity::{SHARDS_FORMAT, wanted_format};
+use crate::node::identity::{FORMAT, SHARDS_FORMAT};
 use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
@@ -61,11 +61,7 @@ pub(crate) async fn determine_identity(
     }
     Ok(NodeIdentity {
         // Other members may have an older version.
-        format: if config.options.initial_members.len() > 1 {
-            SHARDS_FORMAT
-        } else {
-            wanted_format(&config.options)
-        },
+        format: if config.options.initial_members.len() > 1 { SHARDS_FORMAT } else { FORMAT },
         cluster: cluster_of_list.unwrap_or_else(|| format!("{:016x}{:016x}", random(), random())),
         node,
         partitions: config.partitions,

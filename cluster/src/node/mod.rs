@@ -73,7 +73,6 @@ use crate::store::cold::ColdGroup;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, FORMAT, NodeIdentity};
-use identity::wanted_format;
 use join::check_addresses;
 use late_damage::LateDamage;
 use reachability::Reachability;
@@ -246,7 +245,9 @@ impl Node {
         let mut tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
             tokio::spawn(Arc::clone(&store).compact_regularly()),
-            tokio::spawn(store.raise_format(Arc::clone(&data_dir), wanted_format(&options))),
+            tokio::spawn(
+                store.raise_format(Arc::clone(&data_dir), !options.cold_tables.is_empty()),
+            ),
         ];
         metrics::DAMAGED_PARTITIONS.set(0.0);
         if engine.cold_tier().is_some_and(|cold| cold.groups().iter().any(ColdGroup::is_wanted)) {

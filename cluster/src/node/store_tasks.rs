@@ -14,7 +14,7 @@ use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
 use crate::metrics;
 use crate::node::data_dir::DataDir;
-use crate::node::identity::{COLD_FORMAT, SHARDS_FORMAT};
+use crate::node::identity::{COLD_FORMAT, FORMAT, SHARDS_FORMAT};
 use crate::partition::Partition;
 use crate::store::space::{DiskSpace, StoreSizes, Urgency};
 use crate::store::{FaultHook, KeyValueEngine, WriteBatch};
@@ -116,18 +116,25 @@ impl StoreTasks {
     pub(crate) async fn raise_format(
         self: Arc<Self>,
         data_dir: Arc<Mutex<Option<DataDir>>>,
-        wanted: u32,
+        has_cold_tables: bool,
     ) {
         if !self.reach_format(&data_dir, SHARDS_FORMAT).await {
             return;
         }
         self.allow_split();
-        for format in SHARDS_FORMAT + 1..=wanted {
+        for format in SHARDS_FORMAT + 1..=FORMAT {
+            if format == COLD_FORMAT && !has_cold_tables {
+                continue;
+            }
             if !self.reach_format(&data_dir, format).await {
                 return;
             }
+            if format == COLD_FORMAT {
+                allow_moves(&*self.engine);
+            }
         }
-        while wanted >= COLD_FORMAT && !allow_moves(&*self.engine) {
+        // The split of a shared database can take long.
+        while has_cold_tables && !allow_moves(&*self.engine) {
             sleep(CHECK_PAUSE).await;
         }
     }

@@ -189,4 +189,20 @@ features! {
     /// The filter for handlers.
     #[doc(hidden)]
     HandlerFilter = 13;
+    /// A failed orchestration keeps the events, cancellations and terminations of clients, and the results of its children. Also
+    /// the field `SendEvent::is_kept_after_end`.
+    #[doc(hidden)]
+    LateRequests = 14;
+    /// The answer to a timer's turn decides whether an older timer ends retries. Also the field `CompleteTurn::reports_ends`.
+    #[doc(hidden)]
+    TimerAnswers = 14;
+    /// The field `RepairOptions::has_repair_turn`.
+    #[doc(hidden)]
+    RepairTurns = 14;
+    /// A running parent waits for the compensation of its child, and no start replaces an instance before its compensation.
+    #[doc(hidden)]
+    AwaitedCompensations = 14;
+    /// The input of a handler omits the children that have never started.
+    #[doc(hidden)]
+    UnstartedChildren = 14;
 }

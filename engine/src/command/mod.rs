@@ -379,6 +379,10 @@ pub struct CompleteTurn {
     #[doc(hidden)]
     #[prost(bool, tag = "18")]
     pub resends_events: bool,
+    /// Whether the SDK is known to report the end of its code at once, even if a step or a timer is open.
+    #[doc(hidden)]
+    #[prost(bool, tag = "19")]
+    pub reports_ends: bool,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

@@ -119,6 +119,10 @@ pub struct RepairOptions {
     #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub renews_timers: bool,
+    /// The repair of a family repeats only the last steps, and only after a turn in which the code has still waited for them.
+    #[doc(hidden)]
+    #[prost(bool, tag = "8")]
+    pub has_repair_turn: bool,
 }
 
 impl RepairOptions {

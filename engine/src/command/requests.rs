@@ -62,6 +62,10 @@ pub struct SendEvent {
     #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "6")]
     pub start_hash: Bytes,
+    /// As in `RaiseEvent`, the end of the orchestration refuses no event, and a repair can deliver it (R2.43).
+    #[doc(hidden)]
+    #[prost(bool, tag = "7")]
+    pub is_kept_after_end: bool,
 }
 
 /// Sends an operation to an entity. The record of the key gets the answer.

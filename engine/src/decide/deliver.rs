@@ -6,7 +6,7 @@
 
 use prost::Message as _;
 
-use super::endings::{descendants, handlers, receipts, terminate, waivers};
+use super::endings::{descendants, handlers, receipts, terminate, waiting_parent, waivers};
 use super::entities::{entity_calls, entity_queue};
 use super::instances::{children, raise_event, start};
 use super::repairs::{family, repair, repaired_handlers};
@@ -124,6 +124,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
         Some(MessageBody::HandlerOutdated(handled)) => {
             waivers::receive_replacement(plan, &at, &handled)
         }
+        Some(MessageBody::ChildContinues(link)) => waiting_parent::reopen_child(plan, &at, link),
         None => {}
     }
 }

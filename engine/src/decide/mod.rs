@@ -14,7 +14,7 @@ mod entities;
 pub(super) mod hubs;
 pub(super) mod instances;
 mod jobs;
-mod legacy;
+pub(super) mod legacy;
 mod plan;
 mod refusals;
 mod repairs;

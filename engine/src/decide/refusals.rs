@@ -17,7 +17,7 @@ impl Plan<'_> {
         let rules = read::end_rules_of(self.view, at.hub)?;
         // A rule `once` exists only when all nodes know this table, even if a later command states a lower command set.
         let knows_table = !self.predates(Feature::Waivers) || !rules.once.is_empty();
-        record.obstacle(rerun, &rules).filter(|_| knows_table)
+        record.obstacle_in_set(self.command_set, rerun, &rules).filter(|_| knows_table)
     }
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one. False before [`Feature::Waivers`].

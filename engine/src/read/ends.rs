@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use super::{has_unawaited_activities, has_work_to_drop, hub_closed, hub_frozen};
 use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
 use crate::state::{
-    CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, Phase,
+    CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, LateStop,
+    Phase,
 };
 use crate::view::View;
 
@@ -48,6 +49,9 @@ pub struct EndState {
     /// Whether this is a handler that a person must repair or waive.
     #[prost(bool, tag = "12")]
     pub needs_person: bool,
+    /// See [`InstanceRecord::late_stop`].
+    #[prost(message, optional, tag = "13")]
+    pub late_stop: Option<LateStop>,
 }
 
 impl EndState {
@@ -68,6 +72,7 @@ impl EndState {
             has_unawaited_activities: has_unawaited_activities(view, at, record)
                 || has_work_to_drop(view, at, record),
             is_waived: record.is_waived,
+            late_stop: record.late_stop,
             is_undoing: is_undoing(view, at.hub, record),
             needs_person: needs_person(view, at.hub, record),
             dropped_activities: record.unawaited.as_ref().map_or(0, |it| it.dropped_count),

@@ -179,7 +179,7 @@ pub(crate) fn root_cause(mut failure: &wire::TaskFailureDetails) -> wire::TaskFa
     beginning_of(failure)
 }
 
-fn beginning_of(failure: &wire::TaskFailureDetails) -> wire::TaskFailureDetails {
+pub(crate) fn beginning_of(failure: &wire::TaskFailureDetails) -> wire::TaskFailureDetails {
     wire::TaskFailureDetails {
         error_type: excerpt(&failure.error_type).to_owned(),
         error_message: excerpt(&failure.error_message).to_owned(),

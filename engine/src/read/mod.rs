@@ -71,7 +71,7 @@ pub(crate) use inbox::{
 };
 #[doc(hidden)]
 pub use instance::EXCERPT_LENGTH;
-pub(crate) use instance::{active, completion, input, root_cause};
+pub(crate) use instance::{active, beginning_of, completion, input, root_cause};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};
 pub(crate) use list::listed_record;
@@ -93,7 +93,8 @@ pub use query::{
 };
 #[doc(hidden)]
 pub use retries::{
-    ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, oldest_retries,
+    ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, is_attempt_unwanted,
+    oldest_retries,
 };
 pub(crate) use retries::{is_paused, retried_tasks};
 #[doc(hidden)]

@@ -15,7 +15,9 @@ use super::retries::{RetriedActivity, later_attempts};
 use super::{retrying::retried_step, root_cause};
 use crate::event::{event_type, time_of};
 use crate::state::tables::{CHILDREN, TASKS, TIMERS};
-use crate::state::{ActionKey, HistoryRows, InstanceKey, InstanceRecord, TimerKind};
+use crate::state::{
+    ActionKey, ChildRecord, HandlerRef, HistoryRows, InstanceKey, InstanceRecord, TimerKind,
+};
 use crate::view::{View, continue_if};
 
 /// Maximum number of steps of each kind in the result.
@@ -71,6 +73,10 @@ pub struct OpenSteps {
     #[doc(hidden)]
     #[prost(message, repeated, tag = "11")]
     pub retries: Vec<RetriedActivity>,
+    /// For those of the children that have failed, by their ids: the handlers whose compensations the orchestration awaits.
+    #[doc(hidden)]
+    #[prost(btree_map = "string, message", tag = "12")]
+    pub compensations: BTreeMap<String, HandlerRef>,
 }
 
 /// An activity without a result.
@@ -160,9 +166,16 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     }
     steps.timers.sort_unstable();
     steps.timers.truncate(STEPS_MAX);
-    let children = CHILDREN.with((at, generation)).limit(ROWS_MAX).values(view).into_iter();
-    let children = children.filter(|child| !child.has_result).map(|child| child.instance);
-    steps.children = children.take(STEPS_MAX).collect();
+    let mut children = CHILDREN.with((at, generation)).limit(ROWS_MAX).values(view);
+    children.retain(ChildRecord::is_open);
+    // These may need a person, so they come first.
+    children.sort_by_key(|child| child.held_failure.is_none());
+    for child in children.into_iter().take(STEPS_MAX) {
+        if let Some(handler) = child.handler().filter(|_| child.held_failure.is_some()) {
+            steps.compensations.insert(child.instance.clone(), handler.clone());
+        }
+        steps.children.push(child.instance);
+    }
     if record.is_dispatchable() {
         steps.turn_since = first_event(view, at).map(|event| time_of(&event));
     }

@@ -39,10 +39,15 @@ impl ParentAnswer {
     /// Whether a rewind of the parent may need a child that has ended with `status`. Without the child, the rewind would start
     /// it from its beginning.
     pub fn may_need(self, status: OrchestrationStatus) -> bool {
-        use OrchestrationStatus::{Completed, Failed, Terminated};
-        let can_be_rewound =
-            self.status.is_some() && !matches!(self.status(), Completed | Terminated);
-        can_be_rewound && (status == Failed || (status == Completed && !self.has_result))
+        use OrchestrationStatus::{Completed, Failed};
+        self.can_go_on() && (status == Failed || (status == Completed && !self.has_result))
+    }
+
+    /// Whether the parent is unfinished or has failed, and its current generation has the child.
+    #[doc(hidden)]
+    pub fn can_go_on(self) -> bool {
+        use OrchestrationStatus::{Completed, Terminated};
+        self.status.is_some() && !matches!(self.status(), Completed | Terminated)
     }
 }
 
@@ -59,7 +64,7 @@ impl GetParent {
         });
         child.map_or_else(ParentAnswer::default, |child| ParentAnswer {
             status: Some(record.status),
-            has_result: child.has_result,
+            has_result: !child.is_open(),
         })
     }
 }

@@ -30,6 +30,9 @@ pub struct RetryProgress {
     /// End of the pause. Unset while the next attempt waits for a worker, or runs.
     #[prost(int64, optional, tag = "3")]
     pub next_attempt: Option<i64>,
+    /// Whether the next attempt waits for the turn of a fired timer instead.
+    #[prost(bool, tag = "4")]
+    pub is_held: bool,
 }
 
 /// What people see of a retried activity.
@@ -49,10 +52,17 @@ pub struct RetriedActivity {
 impl RetriedActivity {
     pub(super) fn of(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> Option<Self> {
         let retry = task.retry.as_ref()?;
-        let next_attempt = is_paused(view, item, task).then_some(task.scheduled);
+        let is_paused = is_paused(view, item, task);
+        let is_held = is_paused && retry.is_held;
+        let next_attempt = (is_paused && !is_held).then_some(task.scheduled);
         Some(RetriedActivity {
             task_id: task.task_id,
-            progress: RetryProgress { failures: retry.failures, since: retry.since, next_attempt },
+            progress: RetryProgress {
+                failures: retry.failures,
+                since: retry.since,
+                next_attempt,
+                is_held,
+            },
             failure: root_cause(&retry.failure),
         })
     }
@@ -61,6 +71,15 @@ impl RetriedActivity {
 /// Whether an activity waits for the end of its pause.
 pub(crate) fn is_paused(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> bool {
     task.retry.is_some() && TIMERS.contains(view, item)
+}
+
+/// Whether a retried activity must not go to a worker now. The leader then proposes `WithdrawAttempt`.
+pub fn is_attempt_unwanted(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> bool {
+    let is_held = || {
+        super::active(view, &item.at, item.generation)
+            .is_some_and(|it| it.unanswered_timer.is_some())
+    };
+    task.has_ended_retries() || (task.retry.is_some() && is_held())
 }
 
 /// The rows of a generation's activities that have had an earlier attempt, or that an operator has sent again.

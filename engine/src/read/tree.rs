@@ -6,7 +6,9 @@ use durahub_proto::wire::OrchestrationStatus;
 use durahub_proto::wire::history_event::EventType;
 use prost::Message as _;
 
-use super::{EarlierGenerations, due_handler, earlier_generations, has_work_to_drop, head};
+use super::{
+    EarlierGenerations, due_handler, earlier_generations, end_rules_of, has_work_to_drop, head,
+};
 use crate::command::PurgeTarget;
 use crate::event::event_type;
 use crate::state::message::{ChildRef, ParentRef};
@@ -69,6 +71,22 @@ pub struct TreeNode {
     #[doc(hidden)]
     #[prost(string, optional, tag = "9")]
     pub due_handler: Option<String>,
+    /// Whether the orchestration has failed.
+    #[doc(hidden)]
+    #[prost(bool, tag = "10")]
+    pub has_failed: bool,
+    /// Whether this is a descendant of a handler.
+    #[doc(hidden)]
+    #[prost(bool, tag = "11")]
+    pub is_below_handler: bool,
+    /// Whether this is a child with the rule `once`.
+    #[doc(hidden)]
+    #[prost(bool, tag = "12")]
+    pub is_child_with_once: bool,
+    /// Whether a termination would keep repairs from continuing the orchestration.
+    #[doc(hidden)]
+    #[prost(bool, tag = "13")]
+    pub takes_late_stop: bool,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -107,6 +125,11 @@ pub fn tree_node(
         parent: record.parent_ref(),
         has_work_to_drop: has_work_to_drop(view, &at, &record),
         due_handler: due_handler(view, &at, &record).cloned(),
+        has_failed: record.status() == OrchestrationStatus::Failed,
+        takes_late_stop: record.takes_late_stop(false),
+        is_below_handler: record.parent.is_some() && record.handler_of.is_some(),
+        is_child_with_once: record.parent.is_some()
+            && end_rules_of(view, hub).is_some_and(|rules| rules.runs_once(&record)),
     };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));

@@ -41,6 +41,17 @@ pub(super) fn is_step_error(error: &TaskFailureDetails) -> bool {
         || error.error_message.starts_with("task failed with an error")
 }
 
+/// Whether an error is certainly that of a step. Unlike [`is_step_error`], this knows Functions apps, and trusts no `AggregateException`,
+/// with which .NET also reports a timeout.
+pub(super) fn names_failed_step(error: &TaskFailureDetails) -> bool {
+    const TYPES: [&str; 4] =
+        ["TaskFailed", "FunctionFailed", "EntityOperationFailed", "SubOrchestrationFailed"];
+    // Node's library sends no type of its own.
+    let rest = error.error_message.split_once("Activity function '").map(|(_, rest)| rest);
+    TYPES.iter().any(|it| error.error_type.contains(it))
+        || rest.is_some_and(|it| it.contains("' failed"))
+}
+
 /// Whether an error, or one of its causes, contains the message of `failure`.
 pub(super) fn quotes(error: &TaskFailureDetails, failure: &TaskFailureDetails) -> bool {
     let mut causes = std::iter::successors(Some(error), |it| it.inner_failure.as_deref());

@@ -1,15 +1,17 @@
-//! Rewind and reset: computes the history with which an orchestration continues (contract section 4.10).
+//! Repair, rewind and reset: computes the history with which an orchestration continues (contract section 4.10).
 //!
-//! Every prefix of a history replays. So both repairs keep a prefix, and remove from it only requests that the
+//! Every prefix of a history replays. So each of them keeps a prefix, and removes from it only requests that the
 //! orchestrator then makes again. The functions here read no rows. The command `Repair` and the query [`GetRepair`] both
 //! call them, so a preview shows what the command does. The log contains the command, so their results must never change.
 //!
 //! A repair without [`RepairOptions`] is that of older versions. [`triage`] chooses the repairs for a whole family. It only
 //! makes commands, so its rules may change.
 
+mod continuation;
 mod failures;
 mod family;
 mod hazards;
+mod last_steps;
 mod last_turn;
 mod next_attempts;
 mod pairing;
@@ -20,14 +22,15 @@ mod retries;
 mod retry_timers;
 mod rewind;
 mod steps;
-mod take_back;
 mod triage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
+use crate::decide::legacy::take_back;
 use crate::state::{InstanceRecord, Request, SkipReason};
 
+pub(crate) use continuation::ExpectedTurn;
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
 #[doc(hidden)]
@@ -42,6 +45,7 @@ pub use preview::UndoneBy;
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
 #[doc(hidden)]
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
+pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
 #[doc(hidden)]
 pub use triage::{
@@ -76,6 +80,15 @@ pub enum StepEffect {
     FiresAtOnce = 8,
     /// The step keeps its failure. [`RepairOptions::repeats_failed`] would repeat it.
     StaysFailed = 9,
+    /// The step has failed, but may have taken effect. It runs again.
+    #[doc(hidden)]
+    RepeatsUnknown = 10,
+    /// The step has failed, and its retry policy makes the next attempt.
+    #[doc(hidden)]
+    BeginsNextAttempt = 11,
+    /// The event was kept, and no code has seen it. It arrives now.
+    #[doc(hidden)]
+    Arrives = 12,
 }
 
 /// What a repaired parent needs from a child.
@@ -111,6 +124,8 @@ pub(crate) struct Rewrite {
     pub(crate) unused_ids: Vec<i32>,
     /// The timers that get new time, each with this time in nanoseconds.
     pub(crate) renewed_timers: BTreeMap<usize, i64>,
+    /// Set if the next turn decides whether the removed requests run.
+    pub(crate) turn: Option<ExpectedTurn>,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.
@@ -137,17 +152,21 @@ impl Rewrite {
         }
     }
 
-    /// Computes how a parent takes back the failures of children. If it runs, it does so only for those in the plan.
-    /// `is_planned` gets the number of a child's record.
+    /// Computes how a member of a family continues, or takes back the failures of children while it runs. `is_planned` gets the
+    /// number of a child's record, and says whether that child goes on.
     pub(crate) fn of_parent(
         history: &History,
         record: &InstanceRecord,
         options: &RepairOptions,
+        now: i64,
         is_planned: &dyn Fn(u64) -> bool,
     ) -> Result<Rewrite, Refusal> {
-        Rewrite::checked(history, record, Request::Rewind, || match record.is_terminal() {
-            true => take_back::after_failure(history, record, options),
-            false => take_back::while_running(history, record, is_planned),
+        Rewrite::checked(history, record, Request::Rewind, || match () {
+            () if options.has_repair_turn => {
+                continuation::rewrite(history, record, options, now, is_planned)
+            }
+            () if record.is_terminal() => take_back::after_failure(history, record, options),
+            () => take_back::while_running(history, record, is_planned),
         })
     }
 
@@ -198,7 +217,7 @@ impl Rewrite {
         rewrite
     }
 
-    fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {
+    pub(crate) fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {
         self.effects.iter().filter(|(_, it)| *it == effect).map(|(number, _)| *number).collect()
     }
 

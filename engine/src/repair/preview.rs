@@ -6,6 +6,7 @@ use durahub_proto::wire::OrchestrationStatus;
 
 use super::hazards::{Hazards, compensation};
 use super::renewal::is_created_with_old_clock;
+use super::rewind::check_wrapped_cause;
 use super::{ChildNeed, History, Rewrite, StepEffect, StepKind, timer_shift};
 use crate::command::{RepairOptions, Revision};
 use crate::event::time_of;
@@ -251,7 +252,11 @@ impl GetRepair {
                 .filter(|_| self.parent.is_some());
             Ok(Rewrite::of_forgotten(&history))
         } else {
-            Rewrite::of(&history, &record, self.step.as_ref(), self.options.as_ref())
+            let (step, options) = (self.step.as_ref(), self.options.as_ref());
+            Rewrite::of(&history, &record, step, options).and_then(|rewrite| match step {
+                Some(_) => Ok(rewrite),
+                None => check_wrapped_cause(&history, options).map(|()| rewrite),
+            })
         };
         if rewrite.is_ok()
             && let Some(refused) = self.answer_with_obstacle(view, &record, is_forgotten)

@@ -18,13 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use durahub_proto::wire::TaskFailureDetails;
 use durahub_proto::wire::history_event::EventType;
 
-use super::failures::{is_nondeterminism, is_step_error, quotes, quotes_a_step};
+use super::failures::{is_nondeterminism, is_step_error, names_failed_step, quotes, quotes_a_step};
 use super::retry_timers::{PendingRetries, closing_timers};
 use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls};
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, Request, SkipReason};
 
-pub(super) fn rewind(
+pub(crate) fn rewind(
     history: &History,
     record: &InstanceRecord,
     options: Option<&RepairOptions>,
@@ -72,7 +72,7 @@ pub(super) fn rewind(
 }
 
 /// Refuses a termination, and locks that the end has released. `end` is the event of the end.
-fn check_allowed(
+pub(super) fn check_allowed(
     history: &History,
     end: usize,
     options: Option<&RepairOptions>,
@@ -90,6 +90,17 @@ fn check_allowed(
     };
     match history.steps.iter().position(|step| step.kind == StepKind::Lock && is_held(step)) {
         Some(lock) => Err((SkipReason::LocksLost, vec![lock])),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a compensated saga whose error [`is_step_error`] does not know, such as that of a Functions app. Only previews ask this.
+pub(super) fn check_wrapped_cause(
+    history: &History,
+    options: Option<&RepairOptions>,
+) -> Result<(), Refusal> {
+    match history.error().filter(|error| names_failed_step(error)) {
+        Some(error) => Failures::of(history, options).check_cause(error),
         None => Ok(()),
     }
 }

@@ -9,16 +9,21 @@ use durahub_proto::wire::{self, HistoryEvent};
 use prost::Message as _;
 
 use super::{Pairing, Retry, StepChange, StepKind, StepOutline, find_retries, waiting_retries};
-use crate::event::SenderExtension;
+use crate::event::{EventExtension, NO_ID, SenderExtension, history};
 use crate::read;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
 use crate::time::nanos;
 use crate::view::View;
 
+/// The error types with which the engine refuses the start of a child, because its id is in use.
+const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce"];
+
 /// A step. `first` and `last` are indices in [`History::events`].
 pub(crate) struct Step {
     pub(crate) kind: StepKind,
     pub(crate) first: usize,
+    /// The turn that has begun the step. If a repair has let the code request it again, that is still the first such turn.
+    pub(crate) turn: u32,
     /// The result. For a lock, the grant.
     pub(crate) last: Option<usize>,
     /// For a lock: the event that has released its last entity.
@@ -32,6 +37,17 @@ pub(crate) struct Step {
     pub(crate) child: Option<(ActionKey, ChildRecord)>,
 }
 
+impl Step {
+    /// Whether this is an activity or an entity call without a result, or a lock that is not released.
+    pub(crate) fn is_open_work(&self) -> bool {
+        match self.kind {
+            StepKind::Activity | StepKind::EntityCall => self.last.is_none(),
+            StepKind::Lock => self.unlock.is_none(),
+            _ => false,
+        }
+    }
+}
+
 /// The history of a generation, followed by its inbox or its kept events.
 pub(crate) struct History {
     pub(crate) instance: String,
@@ -42,7 +58,7 @@ pub(crate) struct History {
     /// Number of the events that are in the history.
     pub(crate) stored: usize,
     pub(crate) steps: Vec<Step>,
-    retries: Vec<Retry>,
+    pub(super) retries: Vec<Retry>,
 }
 
 impl History {
@@ -71,6 +87,10 @@ impl History {
         let (instance, turns) = (at.instance.clone(), turns.collect());
         let mut history =
             History { instance, encoded, events, turns, stored, steps, retries: Vec::new() };
+        for step in &mut history.steps {
+            let repeated = Some(extension(&history.encoded[step.first]).turn).filter(|it| *it > 0);
+            step.turn = repeated.unwrap_or(history.turns[step.first]);
+        }
         history.link_retries();
         history
     }
@@ -91,6 +111,50 @@ impl History {
             EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
             _ => None,
         }
+    }
+
+    /// Whether a child has not started, because its id was in use.
+    pub(crate) fn is_refused_start(&self, step: &Step) -> bool {
+        self.failure(step).flatten().is_some_and(|it| REFUSED_STARTS.contains(&&*it.error_type))
+    }
+
+    /// The field [`EventExtension::attempts`] of a step's result.
+    pub(crate) fn attempts(&self, step: &Step) -> u32 {
+        step.last.map_or(0, |last| extension(&self.encoded[last]).attempts)
+    }
+
+    /// Whether a failed step may have had its effect.
+    pub(crate) fn has_unknown_outcome(&self, step: &Step) -> bool {
+        // After a failure from the server, such as a timeout, the code of the step may still have run.
+        let is_from_server =
+            |it: &str| it.starts_with("Durahub") || it == "SubOrchestrationTerminated";
+        // The last failure says nothing about the earlier attempts.
+        let failure = self.failure(step).flatten();
+        failure.is_some_and(|it| is_from_server(&it.error_type) || self.attempts(step) > 0)
+    }
+
+    /// Returns the error with which the orchestration has failed.
+    pub(crate) fn error(&self) -> Option<&wire::TaskFailureDetails> {
+        match self.event(self.stored.checked_sub(1)?)? {
+            EventType::ExecutionCompleted(end) => end.failure_details.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Adds `timerFired` for an open timer after the last event, and returns its index.
+    pub(crate) fn fire_timer(&mut self, step: usize, now: i64) -> usize {
+        let (created, index) = (self.steps[step].first, self.events.len());
+        let fire_at = match self.event(created) {
+            Some(EventType::TimerCreated(it)) => it.fire_at,
+            _ => None,
+        };
+        let fired = wire::TimerFiredEvent { fire_at, timer_id: self.events[created].event_id };
+        let encoded = history(NO_ID, now, EventType::TimerFired(fired));
+        self.events.push(HistoryEvent::decode(encoded.clone()).unwrap_or_default());
+        self.encoded.push(encoded);
+        self.turns.push(self.turns.last().map_or(0, |it| it + u32::from(index == self.stored)));
+        self.steps[step].last = Some(index);
+        index
     }
 
     /// Whether the history itself has no answer to a step.
@@ -140,7 +204,7 @@ impl History {
         let outline = |step: &Step| StepOutline {
             kind: step.kind,
             event_id: self.events[step.first].event_id,
-            turn: self.turns[step.first],
+            turn: step.turn,
             result: step.last.map(|last| (self.turns[last], last)),
             has_failed: self.failure(step).is_some(),
             call: self.call(step),
@@ -157,6 +221,10 @@ impl History {
         }
         self.retries = retries;
     }
+}
+
+fn extension(event: &[u8]) -> EventExtension {
+    EventExtension::decode(event).unwrap_or_default()
 }
 
 /// Creates the steps. `children` are the child records, in the order of the history.
@@ -182,6 +250,7 @@ fn pair_events(events: &[HistoryEvent], children: Vec<(ActionKey, ChildRecord)>)
                 steps.push(Step {
                     kind,
                     first: index,
+                    turn: 0,
                     last: None,
                     unlock: None,
                     retries: None,

@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
-use prost::Message as _;
 use serde_json::Value;
 
 use super::{Report, ReportEntry};
-use crate::event::EventExtension;
 use crate::repair::{History, Step, StepKind};
 use crate::state::InstanceRecord;
 
 /// Deeper steps are listed beside their parent's step, because some JSON libraries refuse more than 64 levels.
 const DEPTH_MAX: u32 = 10;
 
-/// The errors of a child that has never started.
-const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "DurahubInvalidInstanceId"];
+/// The errors of a child that has never started. The commands of old logs know only the first two.
+const REFUSED_STARTS: [&str; 3] =
+    ["SubOrchestrationAlreadyExists", "DurahubInvalidInstanceId", "SubOrchestrationRunsOnlyOnce"];
 
-pub(crate) fn collect(history: &History, record: &InstanceRecord) -> Report {
+/// `omits_unstarted` says whether the command has [`Feature::UnstartedChildren`](crate::command::Feature::UnstartedChildren).
+pub(crate) fn collect(history: &History, record: &InstanceRecord, omits_unstarted: bool) -> Report {
     let mut report = Report {
         omitted_events: record.dropped_events.into(),
         was_repaired: record.is_rewound(),
@@ -34,6 +34,7 @@ pub(crate) fn collect(history: &History, record: &InstanceRecord) -> Report {
                 .member("wasDelivered", step.first < history.stored);
             report.events.push(event.payload("input", raised.input.as_ref()));
         } else if unsent.binary_search(&number).is_err()
+            && !(omits_unstarted && has_never_started(history, step, &REFUSED_STARTS))
             && let Some(entry) = step_entry(history, number)
         {
             report.add_step(
@@ -78,13 +79,15 @@ pub(crate) fn summary(
 
 impl Report {
     /// Adds the descendants without a report to the omitted steps. The number of their steps is unknown, so each counts once.
-    pub(crate) fn count_unreported(&mut self, history: &History, record: &InstanceRecord) {
-        let is_unreported = |step: &&Step| {
-            let error = history.failure(step).flatten();
-            step.kind == StepKind::Child
-                && step.child.as_ref().is_none_or(|(_, child)| child.report.is_none())
-                && !error.is_some_and(|it| REFUSED_STARTS.contains(&it.error_type.as_str()))
-        };
+    pub(crate) fn count_unreported(
+        &mut self,
+        history: &History,
+        record: &InstanceRecord,
+        omits_unstarted: bool,
+    ) {
+        let refusals = if omits_unstarted { &REFUSED_STARTS } else { &REFUSED_STARTS[..2] };
+        let is_unreported =
+            |step: &&Step| lacks_report(step) && !has_never_started(history, step, refusals);
         self.omitted_steps += history.steps.iter().filter(is_unreported).count() as u64;
         self.omitted_steps += u64::from(record.earlier_children.map_or(0, |it| it.carried));
         // Most descendants that the cancel has found are already counted.
@@ -116,6 +119,16 @@ impl Report {
         self.omitted_steps += child.omitted_steps;
         self.omitted_events += child.omitted_events;
     }
+}
+
+fn lacks_report(step: &Step) -> bool {
+    step.kind == StepKind::Child && step.child.as_ref().is_none_or(|(_, it)| it.report.is_none())
+}
+
+/// A child that has started can pass such an error on from its own child, but it then has a report.
+fn has_never_started(history: &History, step: &Step, refusals: &[&str]) -> bool {
+    let error = history.failure(step).flatten();
+    lacks_report(step) && error.is_some_and(|it| refusals.contains(&it.error_type.as_str()))
 }
 
 /// Returns the numbers of the activities that no worker has received, in ascending order.
@@ -178,15 +191,8 @@ fn step_entry(history: &History, number: usize) -> Option<ReportEntry> {
 }
 
 fn status(history: &History, step: &Step) -> &'static str {
-    // After a failure from the server, such as a timeout, the code of the step may still have had its effect.
-    let is_from_server = |it: &str| it.starts_with("Durahub") || it == "SubOrchestrationTerminated";
-    // The last failure says nothing about the earlier attempts.
-    let was_retried = || {
-        let result = step.last.and_then(|it| EventExtension::decode(&history.encoded[it][..]).ok());
-        result.is_some_and(|it| it.attempts > 0)
-    };
     match history.failure(step) {
-        Some(Some(failure)) if is_from_server(&failure.error_type) || was_retried() => "unknown",
+        Some(_) if history.has_unknown_outcome(step) => "unknown",
         Some(_) => "failed",
         None if step.last.is_some()
             || matches!(step.kind, StepKind::Signal | StepKind::EventSent) =>

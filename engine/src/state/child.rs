@@ -7,6 +7,8 @@
 //! The instance id of the child may later belong to another orchestration.
 //! [`InstanceRecord::is_child`](super::InstanceRecord::is_child) detects this.
 
+use durahub_proto::wire::TaskFailureDetails;
+
 use super::message::{ChildRef, RewindMessage};
 use super::{ActionKey, HandlerRef, InstanceKey};
 use crate::repair::ChildNeed;
@@ -38,6 +40,10 @@ pub struct ChildRecord {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "7")]
     pub report: Option<Box<Report>>,
+    /// The failure that the parent's code gets when the compensation of the child has finished. `has_result` is already true.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "8")]
+    pub held_failure: Option<Box<TaskFailureDetails>>,
 }
 
 impl ChildRecord {
@@ -46,10 +52,18 @@ impl ChildRecord {
         self.previous_link.unwrap_or_else(|| ChildRef::of(item))
     }
 
+    /// The handler of the child, as the parent has last heard of it.
+    pub(crate) fn handler(&self) -> Option<&HandlerRef> {
+        self.report.as_ref()?.handler.as_ref()
+    }
+
     pub(crate) fn has_running_handler(&self) -> bool {
-        self.report
-            .as_ref()
-            .is_some_and(|it| it.handler.as_ref().is_some_and(HandlerRef::is_running))
+        self.handler().is_some_and(HandlerRef::is_running)
+    }
+
+    /// Whether the code of the parent has yet to get the end of the child.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.has_result || self.held_failure.is_some()
     }
 
     /// Returns what a repair needs from the child. A rewind whose message is still deferred counts too.

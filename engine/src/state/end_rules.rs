@@ -105,7 +105,8 @@ impl EndRules {
     }
 
     /// Whether an orchestration has the rule `once`. Handlers never have it, so that `*` does not prevent their repair.
-    pub(crate) fn runs_once(&self, record: &InstanceRecord) -> bool {
+    #[doc(hidden)]
+    pub fn runs_once(&self, record: &InstanceRecord) -> bool {
         record.handler_of.is_none()
             && NamePattern::choose(&self.once, &record.name.to_lowercase())
                 .is_some_and(|(_, is_once)| *is_once)

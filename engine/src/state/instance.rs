@@ -8,8 +8,8 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::message::{ChildRef, Parent, ParentRef};
 use super::{
     ActionKey, Ancestors, Backlog, CancelRecord, CancelRequest, CriticalSection, Deadline,
-    EarlierChildren, EarlierExecution, HandlerRef, Hold, InstanceKey, Intervention, NextAttempt,
-    Position, Receipt, RunRef, Unawaited, Undoing,
+    EarlierChildren, EarlierExecution, HandlerRef, Hold, InstanceKey, Intervention, LateStop,
+    NextAttempt, Position, Receipt, RepairTurn, RunRef, Unawaited, Undoing,
 };
 
 /// Record of an orchestration. Every turn writes it again.
@@ -279,6 +279,30 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(int64, tag = "122")]
     pub last_repair: i64,
+    /// Set if somebody has cancelled or terminated the orchestration after a failure had already stopped it.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "123")]
+    pub late_stop: Option<LateStop>,
+    /// Number of the kept events when the compensation began. Its handler has got these, and no later ones.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "124")]
+    pub events_of_handler: Option<u32>,
+    /// The field `CompleteTurn::reports_ends` of the last turn.
+    #[doc(hidden)]
+    #[prost(bool, tag = "125")]
+    pub reports_ends: bool,
+    /// Set while a fired timer waits for its turn, and holds the retries. That turn ends them for the activities below this number.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "126")]
+    pub unanswered_timer: Option<u64>,
+    /// A timer has fired beside the activities with lower numbers. The next thing that the code does ends their retries.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "127")]
+    pub overtaken_below: u64,
+    /// Set from the repair of a family until the turn that decides whether its steps run again.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "128")]
+    pub repair_turn: Option<Box<RepairTurn>>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

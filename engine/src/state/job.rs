@@ -177,7 +177,8 @@ impl JobAction {
         self == JobAction::Terminate && !asks
     }
 
-    /// Whether a job drops what an orchestration with this status has left running. Its filter must name the status.
+    /// Whether a job drops what an orchestration with this status has left running, and stores a
+    /// [`LateStop`](super::LateStop). Its filter must name the status.
     #[doc(hidden)]
     pub fn drops_unawaited(self, filter: &ListFilter, status: OrchestrationStatus) -> bool {
         matches!(self, JobAction::Terminate | JobAction::Cancel)
@@ -340,4 +341,22 @@ pub enum SkipReason {
     /// The orchestration was undone, and the repair may not let it start over.
     #[doc(hidden)]
     NeedsStartOver = 27,
+    /// An activity from before the last steps has no result.
+    #[doc(hidden)]
+    EarlierOpenStep = 28,
+    /// A timer among the last steps has fired, or is overdue.
+    #[doc(hidden)]
+    TimedOut = 29,
+    /// The last steps have different names, and one of them may have lost a race before it began.
+    #[doc(hidden)]
+    MixedSteps = 30,
+    /// A timer or an event may have ended the code, and its SDK would not say so.
+    #[doc(hidden)]
+    MayHaveEnded = 31,
+    /// The orchestration had no room to keep an event.
+    #[doc(hidden)]
+    EventsDropped = 32,
+    /// The orchestration has failed, so its cancellation could no longer start its handler.
+    #[doc(hidden)]
+    NeedsHandler = 33,
 }

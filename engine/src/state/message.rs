@@ -32,7 +32,7 @@ pub struct MessageRecord {
     /// dropped.
     #[prost(
         oneof = "MessageBody",
-        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
     )]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
@@ -116,6 +116,10 @@ pub enum MessageBody {
     #[doc(hidden)]
     #[prost(string, tag = "38")]
     HandlerOutdated(String),
+    /// A rewind has continued this child without its compensation, so its parent waits for a new result.
+    #[doc(hidden)]
+    #[prost(message, tag = "39")]
+    ChildContinues(ChildRef),
 }
 
 /// Starts an orchestration.
@@ -135,6 +139,10 @@ pub struct StartMessage {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "4")]
     pub ancestors: Option<Box<Ancestors>>,
+    /// The first generation of the parent, if it has had an earlier one. Otherwise 0.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "5")]
+    pub first_generation: u64,
 }
 
 /// Starts the orchestration of a schedule's run.
@@ -316,7 +324,7 @@ pub struct RewindMessage {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "6")]
     pub plan: Option<Box<RepairPlan>>,
-    /// With a plan: the reference that the child holds instead, if its start for this attempt was refused.
+    /// Only in old logs: the reference that the child holds instead, if its start for this attempt was refused.
     #[doc(hidden)]
     #[prost(message, optional, tag = "7")]
     pub earlier_link: Option<ChildRef>,
@@ -324,6 +332,13 @@ pub struct RewindMessage {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "8")]
     pub failure: Option<Box<wire::TaskFailureDetails>>,
+}
+
+impl RewindMessage {
+    /// Lets the child stay as it is, and report the end that it has or will have.
+    pub(crate) fn drop_plan(&mut self) {
+        self.plan.iter_mut().for_each(|plan| **plan = RepairPlan::default());
+    }
 }
 
 /// Sends an operation to an entity.

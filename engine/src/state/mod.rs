@@ -18,12 +18,14 @@ mod hub;
 mod instance;
 mod job;
 pub(crate) mod keys;
+mod late_stop;
 pub(crate) mod long_keys;
 pub mod message;
 mod name_pattern;
 mod permit;
 mod phase;
 mod repair;
+mod repair_turn;
 mod request_key;
 mod retry;
 mod schedule;
@@ -64,6 +66,8 @@ pub use job::{
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 #[doc(hidden)]
+pub use late_stop::LateStop;
+#[doc(hidden)]
 pub use long_keys::excess_id_bytes;
 pub use message::{DeliveredRecord, MessageRecord};
 #[doc(hidden)]
@@ -79,6 +83,8 @@ pub use phase::{Phase, Request, Verdict};
 pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };
+#[doc(hidden)]
+pub use repair_turn::{RepairTurn, RepeatedStep};
 #[doc(hidden)]
 pub use request_key::KeyKind;
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};

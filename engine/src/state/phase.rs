@@ -15,6 +15,8 @@
 //! The record does not store the phase. [`InstanceRecord::phase`] derives it from the fields that several releases have added, and
 //! [`Phase::verdict`] has the one table of requests. A suspension, a hold and a rewind are flags beside the phase.
 //!
+//! The table does not show what a failed orchestration stores for a repair: events, and a [`LateStop`](super::LateStop).
+//!
 //! A request that runs the steps a second time must also pass the table of [`InstanceRecord::obstacle`].
 //!
 //! The log contains commands whose results depend on these tables. So a changed entry needs a new `Feature`.
@@ -22,6 +24,7 @@
 use durahub_proto::wire::OrchestrationStatus;
 
 use super::{CancelRecord, EndRules, InstanceRecord, SkipReason};
+use crate::command::{COMMAND_SET, Feature};
 
 /// How far an orchestration is from its end. Within one generation, the phase never goes back to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +54,7 @@ pub enum Phase {
 pub enum Request {
     /// The commit of a turn.
     Turn,
-    /// An event of an SDK or of an orchestration. Its sender does not learn that it is dropped.
+    /// An event of an SDK or of an orchestration. After a failure or a termination, it is kept for a repair.
     Event,
     /// An event whose sender wants to know if nobody will read it.
     CheckedEvent,
@@ -93,7 +96,9 @@ pub(crate) enum Rerun {
     NewStart,
     /// The parent starts this child again, as its retry policy does.
     OwnParent,
-    /// Another parent uses the id for a child, or the own parent does after continue-as-new.
+    /// The own parent uses the id again after continue-as-new, as a loop does with generated ids.
+    NextRound,
+    /// Another parent uses the id for a child.
     OtherParent,
     /// A restart. Also a repair of an ancestor that starts the orchestration from its beginning.
     Restart,
@@ -203,8 +208,20 @@ impl InstanceRecord {
     ///
     /// For example, a payout has failed, and so has the handler that should reverse its payment. A restart would pay twice.
     pub(crate) fn obstacle(&self, rerun: Rerun, rules: &EndRules) -> Option<SkipReason> {
-        const OK: bool = false;
-        const NO: bool = true;
+        self.obstacle_in_set(COMMAND_SET, rerun, rules)
+    }
+
+    /// Like [`InstanceRecord::obstacle`], for a command that states a command set.
+    pub(crate) fn obstacle_in_set(
+        &self,
+        command_set: u32,
+        rerun: Rerun,
+        rules: &EndRules,
+    ) -> Option<SkipReason> {
+        // Each cell has the first command set that refuses.
+        const OK: u32 = u32::MAX;
+        const NO: u32 = 0;
+        const NEW: u32 = Feature::AwaitedCompensations.command_set();
         let has_stopped = self.phase() > Phase::Completed;
         let runs_once = rules.runs_once(self);
         let columns = [
@@ -215,24 +232,27 @@ impl InstanceRecord {
             (runs_once && !has_stopped, SkipReason::RunsOnce),
             // It may have paid before its failure.
             (runs_once && has_stopped && !self.has_completed_undoing(), SkipReason::RunsOnce),
+            (runs_once && self.is_cancelled_by_client(), SkipReason::RunsOnce),
         ];
         #[rustfmt::skip]
         let row = match rerun {
-            //                     undoing is due
-            //                     |   handler is waived
-            //                     |   |   belongs to an undoing
-            //                     |   |   |   once, and runs or has completed
-            //                     |   |   |   |   once, and has stopped without an undoing
-            Rerun::NewStart =>    [OK, OK, OK, NO, NO],
-            Rerun::OwnParent =>   [NO, OK, OK, NO, OK],
-            Rerun::OtherParent => [NO, OK, OK, NO, NO],
-            Rerun::Restart =>     [NO, NO, OK, NO, NO],
-            Rerun::Copy =>        [NO, NO, NO, OK, OK],
-            Rerun::Reset =>       [NO, NO, OK, OK, OK],
-            Rerun::Rewind =>      [OK, NO, OK, OK, OK],
+            //                     compensation is unfinished
+            //                     |    handler is waived
+            //                     |    |   belongs to a compensation
+            //                     |    |   |   once, and runs or has completed
+            //                     |    |   |   |   once, and has stopped without a compensation
+            //                     |    |   |   |   |   once, and a client has cancelled it
+            Rerun::NewStart =>    [NEW, OK, OK, NO, NO, NEW],
+            Rerun::OwnParent =>   [NO,  OK, OK, NO, OK, NEW],
+            Rerun::NextRound =>   [OK,  OK, OK, NO, NO, NO ],
+            Rerun::OtherParent => [NO,  OK, OK, NO, NO, NEW],
+            Rerun::Restart =>     [NO,  NO, OK, NO, NO, NEW],
+            Rerun::Copy =>        [NO,  NO, NO, OK, OK, OK ],
+            Rerun::Reset =>       [NO,  NO, OK, OK, OK, OK ],
+            Rerun::Rewind =>      [OK,  NO, OK, OK, OK, OK ],
         };
         let mut cells = columns.into_iter().zip(row);
-        cells.find_map(|((holds, reason), refuses)| (holds && refuses).then_some(reason))
+        cells.find_map(|((holds, reason), since)| (holds && command_set >= since).then_some(reason))
     }
 
     /// Whether the orchestration has ended.
@@ -338,6 +358,11 @@ impl InstanceRecord {
             (!self.is_suspended() || phase.accepts(Request::Resume), "a suspension can be resumed"),
             (!self.is_held() || phase.accepts(Request::Turn), "a turn can end a hold"),
             (!self.rewinding || self.has_run, "a rewind follows a turn"),
+            (
+                self.late_stop.is_none() || self.is_stopped_by_failure(),
+                "a late stop follows a failure",
+            ),
+            (self.repair_turn.is_none() || phase.accepts(Request::Turn), "a turn can end a repair"),
         ];
         rules.into_iter().try_for_each(|(holds, rule)| if holds { Ok(()) } else { Err(rule) })
     }

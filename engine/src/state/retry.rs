@@ -24,6 +24,9 @@ pub struct Retry {
     /// Whether a timer has ended the retries after this attempt became ready. No worker gets it then, but a result still counts.
     #[prost(bool, tag = "4")]
     pub has_ended: bool,
+    /// Whether the backoff is over, and the attempt waits for the turn of a fired timer.
+    #[prost(bool, tag = "5")]
+    pub is_held: bool,
 }
 
 /// The value of a row in the index of retried activities.
@@ -57,6 +60,9 @@ impl ActionKey {
 }
 
 impl Retry {
+    /// A held attempt looks at its orchestration again after this time.
+    pub(crate) const HOLD: i64 = LONGEST_PAUSE;
+
     /// The pause after a number of failures, without its jitter. It doubles with each failure.
     pub(crate) fn shortest_pause(failures: u32) -> i64 {
         LONGEST_PAUSE.min(FIRST_PAUSE << failures.saturating_sub(1).min(16))

@@ -32,6 +32,10 @@ pub struct TimerRecord {
     #[doc(hidden)]
     #[prost(uint64, tag = "7")]
     pub limited_steps: u64,
+    /// The timer is older than the steps from this number on, so it is not their timeout. 0 if that is unknown.
+    #[doc(hidden)]
+    #[prost(uint64, tag = "8")]
+    pub later_steps: u64,
 }
 
 /// What the timer does when it fires.

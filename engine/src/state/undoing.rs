@@ -83,6 +83,12 @@ impl InstanceRecord {
         self.handler.as_ref().filter(|it| it.is_due()).map(|it| &it.instance)
     }
 
+    /// Number of the kept events that a handler may have got.
+    pub(crate) fn events_seen_by_handler(&self) -> usize {
+        let unknown = if self.handler.is_some() { self.kept_events } else { 0 };
+        self.events_of_handler.unwrap_or(unknown) as usize
+    }
+
     /// Whether the orchestration is a handler, and not only a descendant of one.
     #[doc(hidden)]
     pub fn is_handler(&self) -> bool {

@@ -3,7 +3,10 @@
 use futures::FutureExt as _;
 use tonic::Status;
 
-use super::{Action, ActionRequest, NoEffect, TerminateOptions, no_effect_with};
+use super::{
+    Action, ActionRequest, LATE_STOP_NOTE, NoEffect, SUSPENSION_NOTE, TerminateOptions,
+    no_effect_with,
+};
 use crate::api::Call;
 use crate::api::changes::{Actor, Done, Operation, input_warnings};
 use crate::api::model::{Ending, HubView, Instance, InstanceStatus};
@@ -43,12 +46,19 @@ impl Operation for InstanceAction {
         let Instance { status, ending, .. } = found.ok_or_else(|| hub.no_instance(&self.id))?;
         let ending = ending.unwrap_or_default();
         let mut done = Done::new(ChangedInstance { instance_id: self.id.clone() });
-        done.no_effect = self.check_effect(&hub, status, &ending).await?;
+        let is_late_stop =
+            actor.api.takes_late_stop(hub.id, &self.id, self.request.action()).await?;
+        if is_late_stop {
+            done.warnings.push(LATE_STOP_NOTE.to_owned());
+        } else {
+            done.no_effect = self.check_effect(&hub, status, &ending).await?;
+        }
 
         let (api, id) = (actor.api, self.id);
         match self.request {
             ActionRequest::Raise(options) => api.raise(hub.id, options.into_wire(id)).await?,
             ActionRequest::Suspend(options) => {
+                done.warnings.extend(hub.has_retry_rule().then(|| SUSPENSION_NOTE.to_owned()));
                 api.suspend(hub.id, options.into_wire(id), None).await?
             }
             ActionRequest::Resume(options) => {
@@ -58,8 +68,8 @@ impl Operation for InstanceAction {
                 api.resume(hub.id, options.into_wire(id), None).await?;
             }
             ActionRequest::Cancel(options) => {
-                done.warnings = api.cancel(&hub, &id, options).boxed().await?;
-                if status.has_ended() && ending.has_unawaited_activities {
+                done.warnings.extend(api.cancel(&hub, &id, options).boxed().await?);
+                if status.has_ended() && ending.has_unawaited_activities && !is_late_stop {
                     let text =
                         "the instance has ended, so the cancel only drops its unawaited activities";
                     done.warnings.push(text.to_owned());

@@ -13,7 +13,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 pub(crate) use self::arguments::{Argument, arguments_of};
-pub(crate) use self::effect::{NoEffect, no_effect, no_effect_with};
+pub(crate) use self::effect::{
+    LATE_STOP_NOTE, NoEffect, SUSPENSION_NOTE, no_effect, no_effect_with,
+};
 pub(crate) use self::execute::InstanceAction;
 pub(crate) use self::options::*;
 
@@ -80,7 +82,7 @@ const ACTIONS: [ActionInfo; 10] = [
         in_job: JobAction::Suspend,
         add_options: SuspendOptions::augment_args,
         label: "Suspend",
-        effect: "Suspends {}. Running activities finish, and their results wait.",
+        effect: "Suspends {}. Running activities finish, the server's retries go on, and their results wait.",
         confirmation: "",
         is_destructive: false,
     },

@@ -169,11 +169,11 @@ impl Operation for WaiveHandler {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<String>, Status> {
-        let Waiver { handler, was_waived } =
+        let Waiver { handler, was_waived, warning } =
             actor.api.waive(&actor.view().await?, &self.id).await?;
         let no_effect = was_waived
             .then(|| format!("nothing has changed: the handler {handler} is already waived"));
-        Ok(Done { no_effect, ..Done::new(handler) })
+        Ok(Done { output: handler, no_effect, warnings: Vec::from_iter(warning) })
     }
 }
 

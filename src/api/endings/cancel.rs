@@ -6,10 +6,10 @@ use durahub_proto::ErrorReason;
 use futures::future::join_all;
 use tonic::Status;
 
-use crate::api::actions::CancelOptions;
+use crate::api::actions::{Action, CancelOptions};
 use crate::api::model::{HubView, excerpt};
 use crate::api::{Api, propose, status};
-use crate::engine::command::{Cancel, CopyEndRules};
+use crate::engine::command::{Cancel, CopyEndRules, Feature};
 use crate::engine::read;
 use crate::engine::state::{DEFAULT_GRACE, EndRules};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
@@ -158,6 +158,35 @@ impl Api {
         let grace = self.check_cancel(reason.as_deref(), grace_milliseconds)?;
         let warnings = hub.cancel_warnings(id).await?;
         let command = Command::Cancel(Cancel { at: InstanceKey::new(hub.id, id), reason, grace });
-        self.change(hub.id, id, command, "instance cancelled").await.map(|()| warnings)
+        let result = self.change(hub.id, id, command, "instance cancelled").await;
+        if let Err(status) = &result
+            && ErrorReason::of(status) == ErrorReason::InstanceEnded
+            && self.takes_late_stop(hub.id, id, Action::Terminate).await?
+        {
+            return Err(ErrorReason::InstanceEnded.error(format!(
+                "{}, so its handler for a cancellation cannot start; terminate it to keep repairs from continuing it, and \
+                 compensate its steps in another way",
+                status.message()
+            )));
+        }
+        result.map(|()| warnings)
+    }
+
+    /// Whether a failure has stopped an orchestration, and it would now store a cancellation or a termination.
+    pub(crate) async fn takes_late_stop(
+        &self,
+        hub: HubId,
+        id: &str,
+        action: Action,
+    ) -> Result<bool, Status> {
+        if !matches!(action, Action::Cancel | Action::Terminate)
+            || !self.supports(Feature::LateRequests)
+        {
+            return Ok(false);
+        }
+        let Some(record) = self.record(hub, id).await? else { return Ok(false) };
+        let is_cancel = action == Action::Cancel;
+        let is_refused = is_cancel && self.end_rules(hub).needs_handler_after_failure(&record);
+        Ok(record.takes_late_stop(is_cancel) && !is_refused)
     }
 }

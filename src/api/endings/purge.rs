@@ -7,6 +7,8 @@
 //! A recursive purge first reads the whole tree of an instance. Then it purges the tree from the leaves to the root. If
 //! the purge is interrupted, the root still exists and the client can repeat the call. A tree that contains a running
 //! instance is not purged. If this instance is being terminated, a purge by id first waits for its end.
+//!
+//! A purge by filter skips what an unfinished compensation needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,6 +59,16 @@ enum Kept {
     Due { child: String, handler: String },
 }
 
+/// What a purge has done.
+#[derive(Default)]
+struct Purged {
+    count: usize,
+    /// Number of matches that an unfinished compensation needs.
+    kept: usize,
+    /// Whether the time limit has ended the purge early.
+    is_cut_short: bool,
+}
+
 fn due_child(child: &str, handler: &str) -> Status {
     ErrorReason::WrongState.error(format!(
         "instanceId: the undoing of the child {child} is due, and without this child, its parent could repeat its steps; \
@@ -84,24 +96,25 @@ impl Api {
             // With `isOrchestration`, the client purges only orchestrations (R2.90).
             let entities =
                 if is_orchestration { 0 } else { self.purge_entities(hub, &ids).await? };
-            Ok::<_, Status>((entities + self.purge_ids(hub, ids, recursive).await?, true))
+            Ok::<_, Status>(entities + self.purge_ids(hub, ids, recursive).await?)
         };
         match &request {
             Some(Request::InstanceId(id)) => {
-                self.check_due_children(hub, std::slice::from_ref(id)).await?
+                self.check_compensations(hub, std::slice::from_ref(id)).await?
             }
             Some(Request::InstanceBatch(batch)) => {
                 check_id_count("instanceBatch.instanceIds", &batch.instance_ids)?;
-                self.check_due_children(hub, &batch.instance_ids).await?
+                self.check_compensations(hub, &batch.instance_ids).await?
             }
             _ => {}
         }
-        let (count, complete) = match request {
+        let all = |count| Purged { count, ..Default::default() };
+        let Purged { count, kept, is_cut_short } = match request {
             Some(Request::InstanceId(id)) if !recursive => {
-                (self.purge_one(hub, id, is_orchestration, key).await?, true)
+                all(self.purge_one(hub, id, is_orchestration, key).await?)
             }
-            Some(Request::InstanceId(id)) => by_id(vec![id]).await?,
-            Some(Request::InstanceBatch(batch)) => by_id(batch.instance_ids).await?,
+            Some(Request::InstanceId(id)) => all(by_id(vec![id]).await?),
+            Some(Request::InstanceBatch(batch)) => all(by_id(batch.instance_ids).await?),
             Some(Request::PurgeInstanceFilter(filter)) => {
                 self.purge_filter(hub, &filter, recursive).await?
             }
@@ -111,16 +124,18 @@ impl Api {
                 ));
             }
         };
-        let hub = self.0.dispatch.hub_name(hub);
-        tracing::info!(target: LOG_TARGET, %hub, count, recursive, complete, "instances purged");
+        let (hub, complete) = (self.0.dispatch.hub_name(hub), !is_cut_short);
+        tracing::info!(target: LOG_TARGET, %hub, count, kept, recursive, complete, "instances purged");
         Ok(wire::PurgeInstancesResponse {
             deleted_instance_count: i32::try_from(count).unwrap_or(i32::MAX),
             is_complete: Some(complete),
+            kept_instance_count: i32::try_from(kept).unwrap_or(i32::MAX),
         })
     }
 
-    /// The engine skips a child whose undoing is due. Whoever names such a child gets the reason instead.
-    async fn check_due_children(&self, hub: HubId, ids: &[String]) -> Result<(), Status> {
+    /// The engine skips a child whose undoing is due. Whoever names such a child gets the reason instead. The purge of a handler
+    /// waives it, so it has the condition of a waiver.
+    async fn check_compensations(&self, hub: HubId, ids: &[String]) -> Result<(), Status> {
         if !self.has_obstacles(hub) {
             return Ok(());
         }
@@ -130,6 +145,9 @@ impl Api {
                 && !self.await_news_of(hub, id, handler).await?
             {
                 return Err(due_child(id, handler));
+            }
+            if record.is_some_and(|it| it.is_due(&self.end_rules(hub))) {
+                Box::pin(self.check_handler_rests(hub, id)).await?;
             }
         }
         Ok(())
@@ -205,13 +223,12 @@ impl Api {
     }
 
     /// Purges the instances that match a filter. Stops early if the client has set a time limit and the time is over.
-    /// Returns the number of purged instances, and whether all matching instances were processed.
     async fn purge_filter(
         &self,
         hub: HubId,
         filter: &wire::PurgeInstanceFilter,
         recursive: bool,
-    ) -> Result<(usize, bool), Status> {
+    ) -> Result<Purged, Status> {
         let until = time_limit(filter.timeout.as_ref())?.and_then(clock::deadline);
         let requested = statuses("purgeInstanceFilter.runtimeStatus", &filter.runtime_status)?;
         let ended = [Completed, Failed, Terminated].into_iter().map(i32::from);
@@ -219,7 +236,7 @@ impl Api {
             ended.filter(|status| requested.is_empty() || requested.contains(status)).collect();
         if statuses.is_empty() {
             // The filter contains no terminal status, and a purge deletes only ended instances (R2.86).
-            return Ok((0, true));
+            return Ok(Purged::default());
         }
         let list = ListFilter {
             hub,
@@ -237,23 +254,25 @@ impl Api {
             .collect();
         let purged: Vec<_> =
             stream::iter(purges).buffer_unordered(PARTITIONS_AT_ONCE).try_collect().await?;
-        let count = purged.iter().map(|(count, _)| count).sum();
-        Ok((count, purged.iter().all(|(_, complete)| *complete)))
+        Ok(Purged {
+            count: purged.iter().map(|it| it.count).sum(),
+            kept: purged.iter().map(|it| it.kept).sum(),
+            is_cut_short: purged.iter().any(|it| it.is_cut_short),
+        })
     }
 
-    /// Purges the matching instances of one partition. Returns the number of purged instances, and whether all matching
-    /// instances were processed.
+    /// Purges the matching instances of one partition.
     async fn purge_partition(
         &self,
         partition: &Partition,
         list: &ListFilter,
         recursive: bool,
         until: Option<Instant>,
-    ) -> Result<(usize, bool), Status> {
-        let (mut count, mut after) = (0, None::<ListCursor>);
+    ) -> Result<Purged, Status> {
+        let (mut purged, mut after) = (Purged::default(), None::<ListCursor>);
         loop {
             if until.is_some_and(|until| Instant::now() >= until) {
-                return Ok((count, false));
+                return Ok(Purged { is_cut_short: true, ..purged });
             }
             let began = Instant::now();
             let query = ListInstances {
@@ -263,14 +282,17 @@ impl Api {
                 newest_first: false,
             };
             let slice = read_partition(partition, query).await?;
-            let targets = slice.cursors.into_iter().map(|cursor| cursor.instance);
+            let matches: Vec<_> = slice.cursors.into_iter().map(|cursor| cursor.instance).collect();
+            let needed = self.needed_by_compensations(list.hub, matches.clone()).await?;
+            purged.kept += needed.len();
+            let targets = matches.into_iter().filter(|it| !needed.contains(it));
             if recursive {
                 for instance in targets {
                     if until.is_some_and(|until| Instant::now() >= until) {
-                        return Ok((count, false));
+                        return Ok(Purged { is_cut_short: true, ..purged });
                     }
                     // A tree that contains a running instance is skipped.
-                    count += self.purge_tree(list.hub, instance, began).await?.unwrap_or(0);
+                    purged.count += self.purge_tree(list.hub, instance, began).await?.unwrap_or(0);
                 }
             } else {
                 // The command purges only instances that still match the filter.
@@ -284,11 +306,11 @@ impl Api {
                     created_before: list.before,
                     ended_before: None,
                 };
-                count += propose_purge(partition, command).await?;
+                purged.count += propose_purge(partition, command).await?;
             }
             after = slice.reached;
             if after.is_none() {
-                return Ok((count, true));
+                return Ok(purged);
             }
             // The purge pauses after each step, so that the partition has time for other work. The pause is as long as
             // the step, but at most `PAUSE_MAX`.
@@ -378,7 +400,7 @@ impl Api {
         Ok((all - ended, ended))
     }
 
-    /// Whether a recursive termination of an ended orchestration would end a descendant, or drop an activity of one.
+    /// Whether a recursive termination of an ended orchestration would change a descendant.
     pub(crate) async fn terminates_descendants(
         &self,
         hub: HubId,
@@ -388,7 +410,7 @@ impl Api {
         while !level.is_empty() {
             let children = level.into_iter().flat_map(|node| node.children).collect();
             level = self.read_tree_nodes(hub, children).await?;
-            if level.iter().any(|node| !node.ended || node.has_work_to_drop) {
+            if level.iter().any(|it| !it.ended || it.has_work_to_drop || it.takes_late_stop) {
                 return Ok(true);
             }
         }
@@ -466,7 +488,7 @@ impl Api {
 
     /// Reads instances and their children from the partitions that store them. The result omits an instance that no
     /// longer exists. It also omits an instance whose id was reused for a new instance.
-    async fn read_tree_nodes(
+    pub(super) async fn read_tree_nodes(
         &self,
         hub: HubId,
         instances: Vec<TreeNodeRef>,

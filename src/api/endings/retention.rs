@@ -1,38 +1,66 @@
-//! Explains why retention keeps an ended orchestration.
+//! Explains why retention, or a purge of many instances, keeps an ended orchestration.
+
+use std::collections::BTreeSet;
 
 use tonic::Status;
 
-use crate::api::{Api, read_partition};
-use crate::engine::read::{GetParent, ParentAnswer};
+use crate::api::{Api, read_partition, status};
+use crate::engine::read::{GetParent, ParentAnswer, TreeNodeRef};
 use crate::engine::state::message::ParentRef;
 use crate::engine::{HubId, InstanceKey};
+use crate::partition::compensations;
 
 impl Api {
-    /// Returns a sentence if an undoing is due, or if a rewind of its parent may need an ended instance.
+    /// Returns a sentence if an unfinished compensation needs an ended instance, or if its parent may need it.
     pub(crate) async fn explain_retention(
         &self,
         hub: HubId,
         instance: &str,
     ) -> Result<Option<String>, Status> {
-        let record = self.record(hub, instance).await?;
-        let is_due = record.as_ref().is_some_and(|it| {
-            it.is_due(&self.end_rules(hub)) || it.handler.as_ref().is_some_and(|it| it.is_due())
-        });
-        if is_due {
+        let Some(record) = self.record(hub, instance).await? else { return Ok(None) };
+        let rules = self.end_rules(hub);
+        if record.is_due(&rules) || record.handler.as_ref().is_some_and(|it| it.is_due()) {
             let text = "The undoing is due until its handler has completed, or is waived. Retention keeps this instance until then.";
             return Ok(Some(text.to_owned()));
         }
-        let Some((status, parent)) = record.and_then(|it| Some((it.status(), it.parent_ref()?)))
-        else {
+        if !self.needed_by_compensations(hub, vec![instance.to_owned()]).await?.is_empty() {
+            let text = "Retention keeps this instance until an unfinished compensation in its family has completed, or is waived. \
+                        The filter due:yes lists its handler.";
+            return Ok(Some(text.to_owned()));
+        }
+        let Some(parent) = record.parent_ref() else { return Ok(None) };
+        let answer = self.ask_parent(hub, instance, &parent).await?;
+        let parent = &parent.instance;
+        let reason = if answer.may_need(record.status()) {
+            format!("a rewind of its parent {parent} may need it")
+        } else if rules.runs_once(&record) && answer.can_go_on() {
+            format!("it has the rule once, and its parent {parent} could start it again")
+        } else {
             return Ok(None);
         };
-        let is_needed = self.ask_parent(hub, instance, &parent).await?.may_need(status);
-        Ok(is_needed.then(|| {
-            format!(
-                "Retention keeps this instance, because a rewind of its parent {} may need it. A purge still deletes it.",
-                parent.instance
-            )
-        }))
+        Ok(Some(format!(
+            "Retention keeps this instance, because {reason}. A purge still deletes it."
+        )))
+    }
+
+    /// Returns those of the orchestrations that only a purge by id may delete.
+    pub(crate) async fn needed_by_compensations(
+        &self,
+        hub: HubId,
+        instances: Vec<String>,
+    ) -> Result<BTreeSet<String>, Status> {
+        let mut needed = BTreeSet::new();
+        if !self.has_obstacles(hub) {
+            return Ok(needed);
+        }
+        let instances = instances.into_iter().map(TreeNodeRef::root).collect();
+        for node in self.read_tree_nodes(hub, instances).await? {
+            let is_needed = compensations::is_needed(&self.0.partitions, hub, &node).await;
+            if node.ended && is_needed.map_err(status::from_cluster_error)? {
+                needed.insert(node.target.instance);
+            }
+        }
+        Ok(needed)
     }
 
     pub(crate) async fn ask_parent(

@@ -52,6 +52,10 @@ pub(crate) struct Ending {
     /// Whether this is a handler that has failed, or whose undoing was terminated, and that nobody has waived.
     #[serde(default)]
     pub(crate) is_due: bool,
+    /// `cancelled` or `terminated`, if that was requested after a failure. The status stays, but no repair continues the instance.
+    #[serde(default)]
+    pub(crate) late_stop: Option<String>,
+    pub(crate) late_stop_at: Option<Time>,
 }
 
 impl Ending {
@@ -69,6 +73,10 @@ impl Ending {
             dropped_activities: state.dropped_activities,
             is_waived: state.is_waived || handler.as_ref().is_some_and(|it| it.is_waived),
             is_due: state.needs_person,
+            late_stop: state
+                .late_stop
+                .map(|it| if it.is_cancellation { "cancelled" } else { "terminated" }.to_owned()),
+            late_stop_at: state.late_stop.map(|it| Time(it.time)),
             cause: cancel.as_ref().map(|it| it.request.cause().to_owned()),
             cancelled_at: cancel.as_ref().map(|it| Time(it.since)),
             grace_ends_at: cancel.as_ref().map(|it| Time(it.request.until)),
@@ -100,6 +108,11 @@ impl Ending {
             "deadline" => Some("the deadline has passed"),
             _ => self.reason.as_deref(),
         }
+    }
+
+    /// Describes a cancellation or a termination after the failure, for people.
+    pub(crate) fn late_stop_text(&self) -> Option<String> {
+        Some(format!("{} after its failure, so no repair continues it", self.late_stop.as_ref()?))
     }
 
     /// Describes the activities that the orchestration has not awaited, for people.

@@ -24,6 +24,7 @@ pub(crate) struct Waiver {
     pub(crate) handler: String,
     /// Whether an earlier waiver has done all.
     pub(crate) was_waived: bool,
+    pub(crate) warning: Option<String>,
 }
 
 impl Api {
@@ -40,10 +41,55 @@ impl Api {
             return Err(ErrorReason::WrongState
                 .error(format!("the handler {handler} has completed, so it needs no waiver")));
         }
+        Box::pin(self.check_handler_rests(hub.id, &handler)).await?;
+        let warning = self.continuing_parent(hub.id, &handled).await?;
         let waive = Waive { at: InstanceKey::new(hub.id, &handler), handled: handled.clone() };
         self.change(hub.id, &handler, Command::Waive(waive), "handler waived").await?;
         self.await_news_of(hub.id, &handled, &handler).await?;
-        Ok(Waiver { handler, was_waived: is_waived })
+        Ok(Waiver { handler, was_waived: is_waived, warning })
+    }
+
+    /// Returns what the user of [`Api::waive`] should know first.
+    pub(crate) async fn waiver_warning(
+        &self,
+        hub: &HubView,
+        id: &str,
+    ) -> Result<Option<String>, Status> {
+        let (handled, _) = self.find_handler(hub, id).await?;
+        self.continuing_parent(hub.id, &handled).await
+    }
+
+    /// Returns a sentence if a parent waits for the compensation of `child`.
+    async fn continuing_parent(&self, hub: HubId, child: &str) -> Result<Option<String>, Status> {
+        let record = self.record(hub, child).await?;
+        let record = record.filter(|it| it.handler.as_ref().is_some_and(|it| it.is_due()));
+        let Some(parent) = record.and_then(|it| it.parent_ref()) else { return Ok(None) };
+        let answer = self.ask_parent(hub, child, &parent).await?;
+        let is_waiting =
+            answer.status.is_some() && !is_terminal(answer.status()) && !answer.has_result;
+        Ok(is_waiting.then(|| {
+            format!(
+                "the parent {} continues, and gets the failure of {child} as not retriable; a retry policy of Go or of some \
+                 Functions apps, and a handwritten retry, still start the child again, and repeat its steps",
+                parent.instance
+            )
+        }))
+    }
+
+    /// Fails while a descendant of a handler runs. Its refund could come after the one that a person has made instead.
+    pub(super) async fn check_handler_rests(
+        &self,
+        hub: HubId,
+        handler: &str,
+    ) -> Result<(), Status> {
+        let (running, _) = self.count_descendants(hub, handler, usize::MAX).await?;
+        if running > 0 {
+            return Err(ErrorReason::DescendantNotEnded.error(format!(
+                "a descendant of the handler {handler} has not ended, and can still compensate a step; wait for it, or run \
+                 `durahub instance terminate {handler} --recursive`"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the handler that `id` means, and before it the id of its instance.

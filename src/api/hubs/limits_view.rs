@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use crate::api::Api;
 use crate::api::model::{HubView, UncountedWork, excerpt};
 use crate::input::choice;
+use crate::policy::limit_options::lift_notes;
 
 /// The work to which a limit applies.
 #[derive(Clone, Debug)]
@@ -196,7 +197,7 @@ impl HubView {
             }
             (LimitChange::Pause, old) => old.unwrap_or(target).with_pause(true),
             (LimitChange::Resume, Some(old)) => old.with_pause(false),
-            (LimitChange::Lift, Some(_)) => target,
+            (LimitChange::Lift, Some(old)) => old.lifted(),
             (LimitChange::Resume | LimitChange::Lift, None) => {
                 let (kind, name) = (target.kind_name(), excerpt(&target.name));
                 return Err(Status::not_found(format!(
@@ -205,6 +206,12 @@ impl HubView {
                 )));
             }
         })
+    }
+
+    /// Says what lifting a limit would remove and keep.
+    pub(crate) async fn preview_lift(&self, target: &LimitTarget) -> Result<Vec<String>, Status> {
+        let old = self.api.stored_limit(self.id, &target.0).await?;
+        Ok(old.as_ref().map(lift_notes).unwrap_or_default())
     }
 
     /// Returns the running work that the limit would not count after this change.
@@ -229,9 +236,11 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let old = self.stored_limit(hub.id, &target).await?;
         let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
+        let lifted = old.as_ref().filter(|_| matches!(change, LimitChange::Lift));
+        let mut warnings = lifted.map(lift_notes).unwrap_or_default();
         let limit = hub.changed_limit(target, &change, old)?;
         let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
-        let mut warnings = Vec::from_iter(ends_pause.then(|| {
+        warnings.extend(ends_pause.then(|| {
             format!(
                 "the pause of {} has ended, so its work starts again; paused=true keeps a pause",
                 excerpt(&limit.name)

@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::api::{Api, status};
-use crate::engine::command::{CallEntity, Keyed, RequestKey, SendEvent};
+use crate::engine::command::{CallEntity, Feature, Keyed, RequestKey, SendEvent};
 use crate::engine::state::KeyKind;
 use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 use crate::input::json_value;
@@ -121,10 +121,9 @@ impl Api {
         request: wire::RaiseEventRequest,
         key: IdempotencyKey,
     ) -> Result<(), Status> {
-        match self
-            .propose_event(SendEvent { hub, request, ..Default::default() }, Some(key))
-            .await?
-        {
+        let is_kept_after_end = self.supports(Feature::LateRequests);
+        let event = SendEvent { hub, request, is_kept_after_end, ..Default::default() };
+        match self.propose_event(event, Some(key)).await? {
             Ok(_) | Err(Rejection::Ended { .. }) => Ok(()),
             Err(rejection) => Err(status::from_rejection(rejection)),
         }

@@ -32,6 +32,9 @@ pub(crate) struct ServerRetries {
     pub(crate) since: Time,
     /// End of the pause. Null while the next attempt waits for a worker, or runs.
     pub(crate) next_attempt_at: Option<Time>,
+    /// Whether a timer has fired, and the next attempt waits for the orchestrator's answer to it.
+    #[serde(default)]
+    pub(crate) is_held: bool,
     /// Type of the last attempt's innermost error.
     pub(crate) error_type: String,
     /// The same for people. The wording can change.
@@ -44,6 +47,7 @@ impl ServerRetries {
             failures: progress.failures,
             since: Time(progress.since),
             next_attempt_at: progress.next_attempt.map(Time),
+            is_held: progress.is_held,
             error_type: error_type.to_owned(),
             text: String::new(),
         };
@@ -64,6 +68,9 @@ impl ServerRetries {
         };
         if !self.error_type.is_empty() {
             text += &format!(" ({})", short_error_type(&self.error_type));
+        }
+        if self.is_held {
+            text += "; the next attempt waits until the orchestrator has answered a timer";
         }
         if let Some(next) = self.next_attempt_at {
             text += &format!("; next attempt in {}", rough_duration(next.since(Time::now())));

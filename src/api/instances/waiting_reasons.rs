@@ -12,7 +12,8 @@ use tokio::sync::OnceCell;
 use tonic::{Response, Status};
 
 use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Action, Ending, ServerRetries};
+use crate::api::actions::SUSPENSION_NOTE;
+use crate::api::model::{Action, Ending, HubView, ServerRetries};
 use crate::api::{Api, read_partition};
 use crate::clock;
 use crate::dispatch::queue::COPIES_MAX;
@@ -20,7 +21,7 @@ use crate::engine::read::{
     GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
     short_error_type,
 };
-use crate::engine::state::CancelRecord;
+use crate::engine::state::{CancelRecord, HandlerRef, is_terminal};
 use crate::engine::time::{nanos, timestamp};
 use crate::engine::{HubId, InstanceKey, InstanceRecord, is_entity};
 
@@ -60,15 +61,20 @@ impl Api {
         let mut response = own::GetWaitingReasonsResponse {
             reasons,
             knows_no_handler: true,
+            stores_termination: self.takes_late_stop(hub, instance, Action::Terminate).await?,
             ..Default::default()
         };
+        let view = self.known_view(&self.0.dispatch.hub_name(hub));
+        if view.as_ref().is_some_and(HubView::has_retry_rule) {
+            response.suspension_notes.push(SUSPENSION_NOTE.to_owned());
+        }
         if response.reasons.is_empty() {
             response.retention =
                 self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
             response.has_running_descendant = request.checks_descendants
                 && Box::pin(self.terminates_descendants(hub, instance)).await?;
         } else if request.checks_descendants
-            && let Some(view) = self.known_view(&self.0.dispatch.hub_name(hub))
+            && let Some(view) = view
         {
             response
                 .termination_notes
@@ -156,7 +162,11 @@ impl Api {
             return Ok(Some((record.name, vec![reason])));
         }
 
-        let mut reasons = Vec::new();
+        // These may need a person, so they come first.
+        let mut reasons: Vec<_> = (steps.compensations.iter())
+            .map(|(child, handler)| compensation_reason(instance, child, handler))
+            .collect();
+        steps.children.retain(|child| !steps.compensations.contains_key(child));
         let activities = &steps.activities[..steps.activities.len().min(REASONS_MAX)];
         let states = if steps.turn_since.is_some() || !activities.is_empty() {
             let items = activities.iter().map(|activity| ActivityItem {
@@ -673,7 +683,11 @@ fn standstill_reason(
     if let Some(since) = steps.suspended_since
         && !record.is_terminating()
     {
-        return Some(suspension_reason(since, &steps.suspension_reason, record.raised_events));
+        let mut reason = suspension_reason(since, &steps.suspension_reason, record.raised_events);
+        if !steps.retries.is_empty() {
+            reason.text += " The server's retries go on, so a failed activity can still succeed.";
+        }
+        return Some(reason);
     }
     let hold = record.hold.as_ref()?;
     let error = if payloads { &hold.failure.error_message } else { "(hidden)" };
@@ -685,6 +699,21 @@ fn standstill_reason(
     );
     let (kind, since) = (WaitingFor::Rollback.into(), Some(timestamp(hold.since)));
     Some(WaitingReason { kind, text, since, name: record.name.clone(), ..Default::default() })
+}
+
+/// Describes a failed child whose failure the parent gets only after its compensation.
+fn compensation_reason(parent: &str, child: &str, handler: &HandlerRef) -> WaitingReason {
+    let (id, mut text) =
+        (&handler.instance, format!("Waiting for the compensation of child {child}."));
+    if is_terminal(handler.status()) {
+        text += &format!(
+            " Its handler {id} has not completed. Repair {parent}, or settle the steps by hand and waive the handler."
+        );
+    } else {
+        text += &format!(" Its handler {id} is running.");
+    }
+    let (kind, instance_id) = (WaitingFor::Child.into(), child.to_owned());
+    WaitingReason { kind, text, instance_id, ..Default::default() }
 }
 
 /// `inner` is what the child itself waits for. `name` is empty if the child was not read.

@@ -152,7 +152,7 @@ impl Api {
         let mut refused = match spec.action() {
             JobAction::Restart => self.refused_restarts(hub, targets, false).await?,
             JobAction::RestartWithNewId => self.refused_restarts(hub, targets, true).await?,
-            JobAction::Purge if spec.recursive => self.purge_below(hub, targets).await?,
+            JobAction::Purge => self.prepare_purges(hub, targets, spec.recursive).await?,
             JobAction::Repair => {
                 let skipped;
                 (repaired, skipped) = self.repair_families(job, targets, families).await?;
@@ -188,16 +188,24 @@ impl Api {
         Ok((visited, reply == Reply::Progress { done: true }))
     }
 
-    /// Descendants can belong to other partitions, so `AdvanceJob` cannot purge them. A repeated purge does no harm. Returns the
-    /// targets that must stay.
-    async fn purge_below(
+    /// Returns the targets that must stay. Descendants can belong to other partitions, so `AdvanceJob` cannot purge them, and this
+    /// function does. A repeated purge does no harm.
+    async fn prepare_purges(
         &self,
         hub: HubId,
         targets: Vec<String>,
+        is_recursive: bool,
     ) -> Result<Vec<SkippedInstance>, Status> {
+        let needed = self.needed_by_compensations(hub, targets.clone()).await?;
         let mut kept = Vec::new();
         for instance in targets {
-            let reason = self.purge_descendants(hub, instance.clone()).await?;
+            let reason = if needed.contains(&instance) {
+                Some(SkipReason::DueUndoing)
+            } else if is_recursive {
+                self.purge_descendants(hub, instance.clone()).await?
+            } else {
+                None
+            };
             kept.extend(reason.map(|it| SkippedInstance { instance, reason: it.into() }));
         }
         Ok(kept)

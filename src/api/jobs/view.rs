@@ -83,6 +83,9 @@ pub(crate) struct DryRun {
     /// The statuses of the ended matches whose unawaited activities or descendants the job would stop.
     #[serde(skip)]
     pub(crate) with_work_to_drop: Vec<InstanceStatus>,
+    /// Whether the job would keep repairs from continuing failed instances.
+    #[serde(skip)]
+    pub(crate) stores_late_stops: bool,
 }
 
 /// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
@@ -170,6 +173,13 @@ impl HubView {
             }
             return Ok(found);
         }
+        if request.action == Action::Purge && self.api.has_obstacles(self.id) {
+            found.checked = targets.len() as u64;
+            for id in self.api.needed_by_compensations(self.id, targets).await? {
+                found.refuse(id, SkipReason::DueUndoing);
+            }
+            return Ok(found);
+        }
         if !matches!(request.action, Action::Reset | Action::Rewind) {
             return Ok(found);
         }
@@ -210,10 +220,13 @@ impl HubView {
                 let status = state.orchestration_status().into();
                 found.matches.add(status, 1);
                 if !action.applies_to(status) {
-                    if !self.drops_work(request, &list, state).await? {
+                    if self.stores_late_stop(action, &list, state).await? {
+                        found.stores_late_stops = true;
+                    } else if self.drops_work(request, &list, state).await? {
+                        found.with_work_to_drop.push(status);
+                    } else {
                         continue;
                     }
-                    found.with_work_to_drop.push(status);
                 }
                 let belongs_to_handler = state.tags.contains_key(HANDLER_TAG);
                 if belongs_to_handler && self.skips_handler(action, &list, state).await? {
@@ -239,7 +252,21 @@ impl HubView {
         found.affected = targets.len() as u64;
         found.is_exact = after.is_none();
         found.notes = self.handler_notes(request, &names);
+        found.notes.extend(found.stores_late_stops.then(|| {
+            "failed instances keep their status, but no repair continues them afterwards".to_owned()
+        }));
         Ok((found, targets))
+    }
+
+    /// Whether a job would store its cancellation or termination in a failed instance.
+    async fn stores_late_stop(
+        &self,
+        action: Action,
+        list: &ListFilter,
+        state: &OrchestrationState,
+    ) -> Result<bool, Status> {
+        Ok(action.info().in_job.drops_unawaited(list, state.orchestration_status())
+            && self.api.takes_late_stop(self.id, &state.instance_id, action).await?)
     }
 
     /// Whether a job would stop something that an ended instance has left running.
@@ -480,5 +507,13 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
             "The instance, or a descendant, was undone, and can only start over."
         }
         SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
+        SkipReason::EarlierOpenStep => "An activity from before the last steps has no result.",
+        SkipReason::TimedOut => "A timer of the last steps has fired, or is overdue.",
+        SkipReason::MixedSteps => "One of the last steps may have lost a race against another.",
+        SkipReason::MayHaveEnded => "A timer or an event may have ended the code.",
+        SkipReason::EventsDropped => "The instance had no room to keep an event.",
+        SkipReason::NeedsHandler => {
+            "The instance has failed, so its handler can no longer start. Terminate it instead."
+        }
     }
 }

@@ -276,7 +276,7 @@ fn with_verb(groups: &[StepGroup], verb: &str) -> String {
     format!("{} {verb}{ending}", names(groups))
 }
 
-fn names(groups: &[StepGroup]) -> String {
+pub(super) fn names(groups: &[StepGroup]) -> String {
     let named: Vec<_> = groups.iter().take(NAMED_STEPS).map(step_name).collect();
     named.join(", ") + if groups.len() > NAMED_STEPS { " and more" } else { "" }
 }

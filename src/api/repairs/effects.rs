@@ -25,7 +25,10 @@ pub(crate) fn effect_lines(steps: &[AffectedSteps]) -> Vec<EffectLine> {
         let is_repeat = !only_waits
             && matches!(
                 it.effect,
-                StepEffect::RunsAgain | StepEffect::StartsAgain | StepEffect::SentAgain
+                StepEffect::RunsAgain
+                    | StepEffect::StartsAgain
+                    | StepEffect::SentAgain
+                    | StepEffect::RepeatsUnknown
             );
         kinds.entry((!is_repeat, it.effect, only_waits)).or_default().push(it);
     }
@@ -56,6 +59,10 @@ fn plural(effect: StepEffect, only_waits: bool) -> &'static str {
         StepEffect::SentAgain => {
             "steps have no result, and are sent again, although they may have run"
         }
+        StepEffect::RepeatsUnknown => {
+            "steps have failed, and run again, although an attempt may have taken effect"
+        }
+        StepEffect::Arrives => "events were kept, and arrive now",
         StepEffect::Repeats => "steps have failed, and run again",
         StepEffect::Forgotten => {
             "steps have not completed, and are forgotten, although they may have run"

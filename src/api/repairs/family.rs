@@ -11,7 +11,7 @@ use crate::api::actions::FamilyOptions;
 use crate::api::model::{HubView, RepairReport};
 use crate::api::status::from_rejection;
 use crate::api::{Api, read_partition};
-use crate::engine::command::{RepairFamily, RepairOptions};
+use crate::engine::command::{Feature, RepairFamily, RepairOptions};
 use crate::engine::repair::{Family, FamilyPlan, FamilyRequest, GetDiagnosis, Treatment};
 use crate::engine::state::SkipReason;
 use crate::engine::{Command, Rejection};
@@ -69,9 +69,10 @@ impl Api {
     pub(crate) async fn plan_family(
         &self,
         id: &str,
-        request: FamilyRequest,
+        mut request: FamilyRequest,
     ) -> Result<FamilyPlan, Status> {
         let hub = request.hub;
+        request.options.has_repair_turn = self.supports(Feature::RepairTurns);
         let mut ancestors = self.line_of_ancestors(hub, id).await?;
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.
         while let Some((top, record)) = ancestors.last() {

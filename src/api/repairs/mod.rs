@@ -5,13 +5,15 @@
 //!
 //! - [`family`], [`report`]: the repair in which the server chooses for each instance of a family, and its result;
 //! - [`repair`], [`view`], [`effects`]: rewinds and resets, and their previews;
-//! - [`advice`]: why a repair is refused, and what its user should know;
+//! - [`reasons`]: why the server does not repair an instance, and what its user does then;
+//! - [`advice`]: why a rewind or a reset is refused, and what its user should know;
 //! - [`step_control`]: the change of one step;
 //! - [`restart`]: a new start with the same input.
 
 pub(crate) mod advice;
 pub(crate) mod effects;
 pub(crate) mod family;
+pub(crate) mod reasons;
 pub(crate) mod repair;
 pub(crate) mod report;
 pub(crate) mod restart;

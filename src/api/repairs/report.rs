@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::advice::names;
 use super::effects::{EffectLine, effect_lines};
-use super::view::affected_steps;
+use super::reasons::{Reason, Remedy};
+use super::view::{AffectedSteps, affected_steps};
 use crate::engine::repair::{
     self, FamilyPlan, FamilyRequest, Problem, StepEffect, StepGroup, Verdict,
 };
@@ -27,6 +29,11 @@ pub(crate) struct RepairReport {
     pub(crate) repeats: Vec<String>,
     /// The instances by what happens to them. The changes come first.
     pub(crate) groups: Vec<RepairGroup>,
+    /// The steps that run again, the events that arrive or do not, and the overdue timers. Those of an instance that starts over are
+    /// in `repeats`. At most 1,000.
+    #[serde(default)]
+    #[schema(required)]
+    pub(crate) steps: Vec<AffectedSteps>,
     /// Further sentences for people.
     pub(crate) warnings: Vec<String>,
     /// Number of the instances that the pass changes. A handler counts for its instance.
@@ -42,6 +49,9 @@ pub(crate) struct RepairGroup {
     pub(crate) treatment: Treatment,
     /// For `needsPerson`: why, as a word for programs, such as `parentWentOn`. Later versions may add words.
     pub(crate) reason: Option<String>,
+    /// For `needsPerson`: what the person does.
+    #[serde(default)]
+    pub(crate) remedy: Option<Remedy>,
     pub(crate) count: u32,
     /// For people: continues a sentence that begins with the count. The wording can change.
     pub(crate) text: String,
@@ -125,71 +135,6 @@ impl Treatment {
     }
 }
 
-/// Returns the word for programs, and the explanation for people.
-fn describe(problem: Problem) -> (&'static str, &'static str) {
-    match problem {
-        Problem::FailedAgain => {
-            ("failedAgain", "failed again; remove the cause, and repair once more")
-        }
-        Problem::HandlerFailedAgain => (
-            "handlerFailedAgain",
-            "the handler has failed again; remove the cause and repair once more, or waive it",
-        ),
-        Problem::Compensated => (
-            "compensated",
-            "the code has begun new steps after a failure, such as a refund; read the steps, and choose a reset or a rewind",
-        ),
-        Problem::LocksLost => ("locksLost", "failed inside a critical section; reset to the lock"),
-        Problem::RewindRefused => {
-            ("rewindRefused", "the history does not allow a rewind; its preview says why")
-        }
-        Problem::Waived => ("waived", "the undoing was waived, so only you know what is in effect"),
-        Problem::OtherHandler => {
-            ("otherHandler", "a handler without --undoes has run; if it has undone nothing, rewind")
-        }
-        Problem::HandlerTerminated => {
-            ("handlerTerminated", "the handler was terminated; restart or waive it")
-        }
-        Problem::HandlerLost => {
-            ("handlerLost", "the undoing is due, but the handler was deleted; settle and waive it")
-        }
-        Problem::OutdatedHandler => (
-            "outdatedHandler",
-            "the instance of this handler may have run again; restart it with --undo-anyway, or waive it",
-        ),
-        Problem::CompletedChild => {
-            ("completedChild", "undone, but starting over would repeat a completed child")
-        }
-        Problem::RunningChild => {
-            ("runningChild", "a child still runs; wait for it, or terminate it")
-        }
-        Problem::UnsafeChild => (
-            "unsafeChild",
-            "starting over would repeat a child that was terminated or purged, or that needs a person",
-        ),
-        Problem::RunsOnce => ("runsOnce", "starting over would repeat a name with the rule once"),
-        Problem::CancelledByFailure => (
-            "cancelledByFailure",
-            "cancelled by the failure of an ancestor, and not undone by a handler of its own",
-        ),
-        Problem::Missing => ("missing", "purged or replaced, so nobody knows what it has done"),
-        Problem::IdInUse => ("idInUse", "never started, because another instance had the id"),
-        Problem::ParentWentOn => (
-            "parentWentOn",
-            "since the failure, the parent has begun a step or a timer, or has got an event; if it fails, try again",
-        ),
-        Problem::ParentIsBusy => (
-            "parentIsBusy",
-            "the parent has an open activity, entity call or lock; try again when that has ended",
-        ),
-        Problem::ParentCompleted => {
-            ("parentCompleted", "the parent has completed without this result")
-        }
-        Problem::ParentStays => ("parentStays", "the parent has stopped, and does not go on"),
-        Problem::ParentGone => ("parentGone", "the parent was purged, or has forgotten this child"),
-    }
-}
-
 impl RepairReport {
     /// Also says what the later passes will do.
     pub(crate) fn preview(plan: &FamilyPlan, request: &FamilyRequest) -> RepairReport {
@@ -203,30 +148,46 @@ impl RepairReport {
     fn new(plan: &FamilyPlan, request: &FamilyRequest, is_preview: bool) -> RepairReport {
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for verdict in &plan.verdicts {
-            members.entry(Treatment::of(verdict, is_preview)).or_default().push(&verdict.instance);
+            let (treatment, problem) = Treatment::of(verdict, is_preview);
+            let reason = problem.map(|it| Reason::of(it, verdict.may_be_reset));
+            members.entry((treatment, reason)).or_default().push(verdict);
         }
-        let group = |((treatment, problem), ids): ((Treatment, Option<Problem>), Vec<&String>)| {
-            let (count, problem) = (ids.len() as u32, problem.map(describe));
-            let explanation = problem.map(|(_, text)| format!(": {text}")).unwrap_or_default();
-            RepairGroup {
-                treatment,
-                reason: problem.map(|(word, _)| word.to_owned()),
-                count,
-                text: format!("{}{explanation}", treatment.text(count)),
-                instance_ids: ids.into_iter().take(IDS_MAX).cloned().collect(),
-            }
-        };
+        let group =
+            |((treatment, reason), verdicts): ((Treatment, Option<Reason>), Vec<&Verdict>)| {
+                let count = verdicts.len() as u32;
+                let explanation =
+                    reason.map(|it| format!(": {}", it.explain(&verdicts))).unwrap_or_default();
+                RepairGroup {
+                    treatment,
+                    reason: reason.map(|it| it.word.to_owned()),
+                    remedy: reason.map(|it| it.remedy),
+                    count,
+                    text: format!("{}{explanation}", treatment.text(count)),
+                    instance_ids: verdicts
+                        .iter()
+                        .take(IDS_MAX)
+                        .map(|it| it.instance.clone())
+                        .collect(),
+                }
+            };
+        let steps = affected_steps("", plan.steps.clone());
         let is_waiting = plan.verdicts.iter().any(|it| {
             matches!(it.treatment, repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits)
         });
         RepairReport {
             attempt: format!("{:016x}", request.attempt),
-            repeats: repeats(plan),
+            repeats: repeats(plan, &steps),
+            steps,
             groups: members.into_iter().map(group).collect(),
             warnings: warnings(plan, request),
             changes: plan.changes() as u32,
             is_waiting,
         }
+    }
+
+    /// Returns a sentence for each kind of effect in `steps`, without those that `repeats` has.
+    pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
+        effect_lines(&self.steps).into_iter().filter(|it| !it.is_repeat).map(|it| it.text)
     }
 
     pub(crate) fn has(&self, treatment: Treatment) -> bool {
@@ -244,7 +205,7 @@ impl RepairReport {
     }
 }
 
-fn repeats(plan: &FamilyPlan) -> Vec<String> {
+fn repeats(plan: &FamilyPlan, steps: &[AffectedSteps]) -> Vec<String> {
     let starts_over = |it: &&Verdict| match it.treatment {
         repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits => it.goes_on_later,
         treatment => treatment == repair::Treatment::StartsOver,
@@ -253,7 +214,7 @@ fn repeats(plan: &FamilyPlan) -> Vec<String> {
     if let count @ 1.. = plan.verdicts.iter().filter(starts_over).count() {
         let instances = if count == 1 { "instance" } else { "instances" };
         texts.push(format!(
-            "all steps of {count} undone {instances} run again{}; earlier events do not arrive again, and only generated \
+            "all steps of {count} undone {instances} run again{}; the events that were seen do not arrive again, and only generated \
              keys are new, so for a key from the input, a service could answer with the receipt that was refunded",
             such_as(&plan.undone_steps)
         ));
@@ -264,7 +225,7 @@ fn repeats(plan: &FamilyPlan) -> Vec<String> {
             such_as(&plan.handler_steps)
         ));
     }
-    let lines = effect_lines(&affected_steps("", plan.steps.clone())).into_iter();
+    let lines = effect_lines(steps).into_iter();
     texts.extend(
         lines
             .filter(|it| it.is_repeat)
@@ -313,6 +274,27 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
     let mut texts: Vec<_> = (lines.into_iter().filter(|(count, ..)| *count > 0))
         .map(|(count, words, rest)| format!("{count} {}{rest}", words[usize::from(count > 1)]))
         .collect();
+    if let [first, others @ ..] = &plan.without_steps[..] {
+        let more =
+            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        texts.push(format!(
+            "no step of {first}{more} runs again, only the orchestrator, so this helps only if its code was fixed; if a step has \
+             returned a wrong result, that step must run again"
+        ));
+    }
+    if !plan.handled_failures.is_empty() {
+        texts.push(format!(
+            "the failure of {} stays, because the code has begun further steps since",
+            names(&plan.handled_failures)
+        ));
+    }
+    if !plan.arrivals.is_empty() {
+        texts.push(format!(
+            "beside the steps that run again, the code gets {}; if it then begins something or ends, they get their failures \
+             instead, but if it gives them up silently, they still run",
+            names(&plan.arrivals)
+        ));
+    }
     if plan.is_truncated {
         texts.push(
             "the family is too large or too deep for one repair; repair its lower parents one by one"

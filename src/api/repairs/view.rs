@@ -124,16 +124,19 @@ impl AffectedSteps {
 /// starts from its beginning. `sentAgain`: the step has no result. `repeats`: the step has failed. `forgotten`: the step
 /// leaves the history without having completed. `arrivesAgain`: an external event. `releasesLocks`: a lock.
 /// `dropped`: an external event does not arrive again. `firesAtOnce`: a timer is overdue. `staysFailed`: only the option
-/// `repeatFailed` repeats this step.
+/// `repeatFailed` repeats this step. Only in the repair of a family: `repeatsUnknown`: the step has failed, but may have taken
+/// effect. `arrives`: an event that no code has seen.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepEffect {
     RunsAgain,
     StartsAgain,
     SentAgain,
+    RepeatsUnknown,
     Repeats,
     Forgotten,
     ArrivesAgain,
+    Arrives,
     ReleasesLocks,
     Dropped,
     FiresAtOnce,
@@ -173,6 +176,14 @@ pub(crate) fn affected_steps(root: &str, groups: Vec<StepGroup>) -> Vec<Affected
                 "has no result, and is sent again, although it may have run",
             ),
             Stored::Repeats => (StepEffect::Repeats, "has failed, and runs again"),
+            Stored::BeginsNextAttempt => {
+                (StepEffect::Repeats, "has failed, and its retry policy goes on")
+            }
+            Stored::RepeatsUnknown => (
+                StepEffect::RepeatsUnknown,
+                "has failed, and runs again, although an attempt may have taken effect",
+            ),
+            Stored::Arrives => (StepEffect::Arrives, "was kept, and arrives now"),
             Stored::Forgotten => (
                 StepEffect::Forgotten,
                 "has not completed, and is forgotten, although it may have run",

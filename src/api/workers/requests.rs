@@ -92,6 +92,7 @@ impl Api {
     ) -> impl Future<Output = Result<(), Status>> {
         habits.mark_possible_repetitions(&mut response);
         response.resends_events = habits.resends_events;
+        response.reports_ends = habits.reports_ends;
         let done = self.0.dispatch.leaders().complete_turn(hub, response, reservation);
         done.map_err(status::from_completion_error)
     }

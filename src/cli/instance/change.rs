@@ -14,8 +14,8 @@ use tonic::{Code, Status};
 
 use super::{Input, StartArgs, StatusName, Until, read, statuses};
 use crate::api::actions::{
-    CancelOptions, NoEffect, RestartOptions, ResumeOptions, SuspendOptions, TerminateOptions,
-    no_effect, no_effect_with,
+    CancelOptions, LATE_STOP_NOTE, NoEffect, RestartOptions, ResumeOptions, SuspendOptions,
+    TerminateOptions, no_effect, no_effect_with,
 };
 use crate::api::model::{Action, Ending};
 use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
@@ -202,6 +202,11 @@ impl Target {
                 .because(ErrorReason::NotSupported)
                 .into());
         }
+        if notes.stores_termination {
+            self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
+            output::note(LATE_STOP_NOTE);
+            return self.print_done("termination stored");
+        }
         if recursive && notes.has_running_descendant {
             self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
             return self.print_done("has ended; termination of its descendants requested");
@@ -226,6 +231,13 @@ impl Target {
         }
         let request = options.into_wire(self.id.clone());
         self.rpc.suspend_instance(request).await.map_err(Failure::from)?;
+        let question =
+            own::GetWaitingReasonsRequest { instance_id: self.id.clone(), ..Default::default() };
+        let answer =
+            InstanceServiceClient::new(self.connection.clone()).get_waiting_reasons(question).await;
+        // The suspension has worked, so a missing note is no error.
+        let notes = answer.map(|it| it.into_inner().suspension_notes).unwrap_or_default();
+        notes.iter().for_each(|note| output::note(note));
         self.print_done("suspension requested")
     }
 
@@ -249,7 +261,9 @@ impl Target {
         let request = own::WaiveHandlerRequest { instance_id: self.id.clone() };
         let answer =
             HandlerServiceClient::new(self.connection.clone()).waive_handler(request).await;
-        let own::WaiveHandlerResponse { handler_id, was_waived } = json::answer_of(answer)?;
+        let own::WaiveHandlerResponse { handler_id, was_waived, warnings } =
+            json::answer_of(answer)?;
+        warnings.iter().for_each(|warning| output::note(warning));
         if was_waived {
             let handler = output::escape_controls(&handler_id);
             let text = format!("nothing has changed: the handler {handler} is already waived");

@@ -112,7 +112,7 @@ async fn make_passes(
             let changes = done.iter().map(|it| it.count).sum();
             let groups = [done, pass.groups].concat();
             return Ok((
-                RepairReport { groups, changes, repeats: Vec::new(), ..pass },
+                RepairReport { groups, changes, repeats: Vec::new(), steps: Vec::new(), ..pass },
                 is_complete,
             ));
         }
@@ -163,7 +163,7 @@ fn print(report: &RepairReport, output: Output) -> anyhow::Result<()> {
     }
 }
 
-/// The repeated side effects, the table, and then the warnings.
+/// The repeated side effects, the table, the other effects, and then the warnings.
 pub(in crate::cli) fn report_text(report: &RepairReport) -> String {
     let mut text = String::new();
     for repeat in &report.repeats {
@@ -178,8 +178,11 @@ pub(in crate::cli) fn report_text(report: &RepairReport) -> String {
             &output::escape_controls(&format!("{count:width$} {words}{option} ({named}{more})"));
         text.push('\n');
     }
+    for note in report.notes() {
+        text += &format!("{}\n", output::escape_controls(&note));
+    }
     for warning in &report.warnings {
-        text += &format!("Warning: {warning}.\n");
+        text += &format!("Warning: {}.\n", output::escape_controls(warning));
     }
     text
 }

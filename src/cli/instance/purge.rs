@@ -78,6 +78,13 @@ pub(super) async fn run(
             .into());
     }
     problems.iter().for_each(|problem| logs::print_error(&format!("not purged: {problem}\n")));
+    let kept = answer.kept_instance_count;
+    if kept > 0 {
+        output::note(&format!(
+            "unfinished compensations keep {}; repair or waive the handlers that `durahub instance list due:yes` shows",
+            output::instances_count(kept as u64, true)
+        ));
+    }
     match server.output {
         Output::Table => {
             let hint = if complete {
@@ -90,9 +97,9 @@ pub(super) async fn run(
                 output::instances_count(count as u64, true)
             ))
         }
-        Output::Json => {
-            output::print_json(&json!({ "deletedInstanceCount": count, "isComplete": complete }))
-        }
+        Output::Json => output::print_json(
+            &json!({ "deletedInstanceCount": count, "isComplete": complete, "keptInstanceCount": kept }),
+        ),
     }
 }
 

@@ -93,7 +93,11 @@ fn step_row(step: &Step) -> [String; 6] {
     let due = step.due_at.map(|time| time.to_string());
     let attempts =
         step.attempts.filter(|count| *count > 1).map(|count| format!("{count} attempts"));
-    let retries = step.server_retries.as_ref().map(|it| it.text.clone());
+    let retries = step
+        .server_retries
+        .as_ref()
+        .map(|it| it.text.clone())
+        .or_else(|| step.retries_ended.clone());
     let details = [&step.instance_id, &step.error_type, &step.worker, &due, &attempts, &retries];
     let details = details.map(cell);
     let marks = step.interventions.iter().map(|it| format!("{} by an operator", it.action.name()));

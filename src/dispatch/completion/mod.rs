@@ -32,7 +32,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature};
 use crate::engine::repair::ends_generation;
 use crate::engine::{
     Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
@@ -208,9 +208,12 @@ impl CompletionHandler {
         if let Err(reason) = policy.limits.check_turn(&response) {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
+        let reports_ends =
+            response.reports_ends && self.of(hub, &turn.instance).supports(Feature::TimerAnswers);
         let command = Command::CompleteTurn(CompleteTurn {
             turn,
             actions: response.actions,
+            reports_ends,
             custom_status: response.custom_status,
             span: response.orchestration_trace_context,
             // A completion can arrive in several parts. Only the first part states the number of processed events. The

@@ -34,6 +34,8 @@ async fn put_limit(request: ApiRequest) -> Result<StatusCode, Problem> {
 }
 
 /// Lifts a limit.
+///
+/// `once: true` stays. To remove it too, set it to false first.
 #[utoipa::path(delete, path = "/hubs/{hub}/limits/{kind}/{name}", tag = "Limits",
     params(("perTag", Query)), responses((status = 204)))]
 async fn delete_limit(request: ApiRequest) -> Result<StatusCode, Problem> {

@@ -9,7 +9,7 @@
 //! was restarted in the meantime remains. [`pace`] leaves time for other work.
 //!
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
-//! as long as an undoing is due, and as long as a rewind of its parent may need it.
+//! as long as an unfinished compensation needs it, and as long as its parent may need it.
 //!
 //! [`earlier_runs`] and [`entities`] are further parts of a pass.
 
@@ -17,7 +17,7 @@ mod earlier_runs;
 mod entities;
 mod pace;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ use crate::engine::{
     Command, HubId, InstanceKey, InstanceSizes, ListCursor, Rejection, Reply, View, decode_answer,
 };
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
-use crate::partition::{Partitions, leads, reader, run_blocking};
+use crate::partition::{Partitions, compensations, leads, reader, run_blocking};
 use crate::policy::PolicyHandle;
 
 /// Maximum number of instances that one command purges.
@@ -210,7 +210,10 @@ impl RetentionTask {
                     continue;
                 }
                 reader::add_earlier_children(&self.partitions, hub, &mut node).await?;
-                if !self.has_running_descendant(hub, &node).await? {
+                let is_running = |it: &TreeNode| !it.ended;
+                if !reader::has_descendant(&self.partitions, hub, &node, is_running).await?
+                    && !compensations::is_needed(&self.partitions, hub, &node).await?
+                {
                     targets.push(node.target);
                 }
             }
@@ -295,7 +298,7 @@ impl RetentionTask {
 
     /// A child stays while its parent cannot be asked.
     async fn parent_needs(&self, hub: HubId, node: &TreeNode, status: OrchestrationStatus) -> bool {
-        if !ParentAnswer::matters_for(status) {
+        if !ParentAnswer::matters_for(status) && !node.is_child_with_once {
             return false;
         }
         let Some(parent) = node.parent.clone() else { return false };
@@ -304,23 +307,7 @@ impl RetentionTask {
         reader::read(partition, GetParent { child, parent })
             .await
             .ok()
-            .is_none_or(|it| it.may_need(status))
-    }
-
-    /// Whether a descendant of the instance has not ended.
-    async fn has_running_descendant(&self, hub: HubId, root: &TreeNode) -> Result<bool, Error> {
-        let mut known = BTreeSet::from([root.target.instance.clone()]);
-        let mut level = root.children.clone();
-        while !level.is_empty() {
-            // Other nodes may lead these partitions. The read includes everything that was committed there.
-            let mut nodes = reader::read_tree_level(&self.partitions, hub, level).await?;
-            if nodes.iter().any(|child| !child.ended) {
-                return Ok(true);
-            }
-            nodes.retain(|child| known.insert(child.target.instance.clone()));
-            level = nodes.into_iter().flat_map(|child| child.children).collect();
-        }
-        Ok(false)
+            .is_none_or(|it| it.may_need(status) || (node.is_child_with_once && it.can_go_on()))
     }
 }
 

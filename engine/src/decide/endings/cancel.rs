@@ -10,6 +10,7 @@
 use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
 
+use super::terminate::terminate_by_message;
 use crate::command::{Cancel, Feature, WithdrawActivities};
 use crate::decide::Plan;
 use crate::decide::instances::turn::TurnCommit;
@@ -17,6 +18,7 @@ use crate::decide::refusals::refusal;
 use crate::event::{event_type, is_call_result};
 use crate::repair::ChildNeed;
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::message::TerminateMessage;
 use crate::state::tables::TASKS;
 use crate::state::{
     ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Phase,
@@ -30,6 +32,17 @@ const WAIT_FOR_CHILDREN: i64 = 60 * 1_000_000_000;
 pub(crate) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
     let Cancel { at, reason, grace } = command;
     let mut record = plan.existing(&at)?;
+    let until = plan.clock.saturating_add(grace);
+    let request = CancelRequest { reason, until, ..Default::default() };
+    if plan.has(Feature::LateRequests)
+        && record.is_stopped_by_failure()
+        && !plan.needs_handler_after_failure(&at, &record)
+    {
+        let message =
+            TerminateMessage { recurse: true, cancel: Some(request), ..Default::default() };
+        terminate_by_message(plan, &at, message);
+        return Ok(Reply::Done);
+    }
     if record.is_terminal() && plan.drop_unawaited(&at, &mut record) {
         plan.write(&at, record);
         return Ok(Reply::Done);
@@ -39,8 +52,7 @@ pub(crate) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
         Verdict::Ignored => return Ok(Reply::Done),
         Verdict::Accepted => {}
     }
-    let until = plan.clock.saturating_add(grace);
-    plan.begin_cancel(&at, record, CancelRequest { reason, until, ..Default::default() });
+    plan.begin_cancel(&at, record, request);
     Ok(Reply::Done)
 }
 
@@ -64,6 +76,16 @@ pub(crate) fn withdraw_activities(
 }
 
 impl Plan<'_> {
+    /// See [`EndRules::needs_handler_after_failure`](crate::state::EndRules::needs_handler_after_failure).
+    pub(crate) fn needs_handler_after_failure(
+        &self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> bool {
+        read::end_rules_of(self.view, at.hub)
+            .is_some_and(|it| it.needs_handler_after_failure(record))
+    }
+
     /// Cancels an active orchestration. If it is already being cancelled, only a shorter grace counts.
     pub(crate) fn begin_cancel(
         &mut self,
@@ -96,7 +118,8 @@ impl Plan<'_> {
                 generation: record.generation,
                 ..Default::default()
             });
-        let children = self.attach_deferred_children(at, &mut record);
+        let mut children = self.attach_deferred_children(at, &mut record);
+        self.release_held_failures(&mut record, &mut children);
         let count = |is_open: fn(&ChildRecord) -> bool| {
             children.iter().filter(|(_, it)| is_open(it)).count() as u32
         };
@@ -124,7 +147,7 @@ impl Plan<'_> {
         if let (Some(cancel), Some(receipt)) = (&mut record.cancel, receipt) {
             cancel.open_receipts = receipt.share;
         }
-        self.write_with_new_end(at, InstanceRecord { hold: None, ..record });
+        self.write_with_new_end(at, InstanceRecord { hold: None, repair_turn: None, ..record });
     }
 
     /// Returns all children. Those that wait for the first turn after a repair now report to this generation, without a rewind.
@@ -138,6 +161,9 @@ impl Plan<'_> {
         for (item, child) in &mut children {
             if let Some(message) = &mut child.deferred {
                 message.need = Some(ChildNeed::AnyResult.into());
+                if self.has(Feature::RepairTurns) {
+                    message.drop_plan();
+                }
                 self.continue_child(item.clone(), child.clone());
                 child.previous_link = None;
             }

@@ -168,6 +168,7 @@ impl Plan<'_> {
                 self.report_handler_status(at, record, OrchestrationStatus::Running);
                 if let Some(handler) = record.due_handler() {
                     self.waive_handler(at, handler);
+                    self.reopen_in_parent(at, record);
                 }
             }
             Ending::ContinueAsNew => {}
@@ -187,6 +188,8 @@ fn ended(record: InstanceRecord, status: OrchestrationStatus, time: i64) -> Inst
         cancel: record.requested_cancel().cloned().map(Box::new),
         undoing: None,
         starts_no_handler: false,
+        unanswered_timer: None,
+        repair_turn: None,
         ..record
     }
 }
@@ -216,6 +219,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         suspension,
         clock,
         has_run,
+        reports_ends,
         handler_of,
         ancestors,
         has_begun_step,
@@ -250,6 +254,11 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         keeps_activities: _,
         retries_from: _,
         overtaken_tasks: _,
+        overtaken_below: _,
+        unanswered_timer: _,
+        late_stop: _,
+        events_of_handler: _,
+        repair_turn: _,
         status: _,
         updated: _,
         completed: _,
@@ -326,6 +335,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         suspension,
         clock,
         has_run,
+        reports_ends,
         handler_of,
         ancestors,
         has_begun_step,

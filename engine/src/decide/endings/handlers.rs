@@ -84,9 +84,10 @@ impl Plan<'_> {
     }
 
     fn report(&self, history: &History, record: &InstanceRecord) -> Report {
-        let mut report = report::collect(history, record);
+        let omits_unstarted = self.has(Feature::UnstartedChildren);
+        let mut report = report::collect(history, record, omits_unstarted);
         if !self.predates(Feature::AllDescendants) || record.phase().is_being_undone() {
-            report.count_unreported(history, record);
+            report.count_unreported(history, record, omits_unstarted);
         }
         report
     }
@@ -232,9 +233,10 @@ fn update_child(
     {
         cancel.open_handlers += u32::from(handler.is_running());
         cancel.open_handlers = cancel.open_handlers.saturating_sub(known.is_running().into());
-        plan.write(at, record);
+        plan.write(at, record.clone());
     }
     *known = handler;
+    plan.release_if_settled(at, &mut record, &mut child);
     plan.push(Event::ChildWritten { item, child });
 }
 

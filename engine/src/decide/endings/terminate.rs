@@ -23,7 +23,10 @@ use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
 use crate::state::tables::END_RULES;
-use crate::state::{InstanceKey, InstanceRecord, Phase, Receipt, Request, TerminationCascade};
+use crate::state::{
+    CancelRequest, InstanceKey, InstanceRecord, LateStop, Phase, Receipt, Request,
+    TerminationCascade,
+};
 
 pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResult {
     let wire::TerminateRequest { instance_id, output, recursive, no_handler } = command.request;
@@ -117,6 +120,7 @@ fn terminate_or_cancel(
     {
         record.undone_with.clone_from(&request.undone_with);
     }
+    plan.store_late_stop(&mut record, cancel.as_ref());
     if record.is_terminal() {
         plan.drop_unawaited(at, &mut record);
     } else {
@@ -185,6 +189,15 @@ fn request_termination(
 }
 
 impl Plan<'_> {
+    /// Notes a cancellation, or without `cancel` a termination, if a failure has come first. The caller must write `record`.
+    fn store_late_stop(&self, record: &mut InstanceRecord, cancel: Option<&CancelRequest>) {
+        let is_cancellation = cancel.is_some_and(|it| !it.is_deadline);
+        let is_wanted = cancel.is_none_or(|it| !it.follows_failure);
+        if is_wanted && self.has(Feature::LateRequests) && record.takes_late_stop(is_cancellation) {
+            record.late_stop = Some(LateStop { time: self.stamp.now, is_cancellation });
+        }
+    }
+
     /// Commits the termination that `existing` has accepted, if there is one. Then calls `replace` with the current record.
     ///
     /// A replacement deletes the inbox. A termination that still waits there would reach neither the children nor the handler.

@@ -13,6 +13,7 @@
 use bytes::Bytes;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
+use crate::command::Feature;
 use crate::decide::Plan;
 use crate::decide::instances::turn::TurnCommit;
 use crate::state::{
@@ -62,6 +63,7 @@ impl TurnCommit {
             suspension: None,
             terminating: false,
             termination_cascade: None,
+            repair_turn: None,
             ..self.record
         };
         if is_cancelled {
@@ -103,6 +105,7 @@ impl TurnCommit {
         plan.clear_timers(&at, &record);
         plan.release_locks(&at, &mut record);
         plan.start_handler(&at, &mut record, end);
+        record.events_of_handler = plan.has(Feature::LateRequests).then_some(record.kept_events);
         plan.write_with_new_end(&at, record);
     }
 

@@ -233,13 +233,14 @@ impl TurnCommit {
             }
             Message::EntityOperationCalled(call) => {
                 self.record.open_calls += if plan.predates(Feature::Backlogs) { 0 } else { 1 };
-                let operation = self.call_operation(&call, sender);
-                self.send_operation(
-                    plan,
-                    &call.target_instance_id,
-                    &call.scheduled_time,
-                    operation,
-                );
+                if let Some(failure) = self.withheld_failure(id) {
+                    let failed = result_event(call.request_id.clone(), None, Some(failure));
+                    self.results.push(history(NO_ID, self.now, failed));
+                } else {
+                    let operation = self.call_operation(&call, sender);
+                    let (target, due) = (&call.target_instance_id, &call.scheduled_time);
+                    self.send_operation(plan, target, due, operation);
+                }
                 EventType::EntityOperationCalled(call)
             }
             Message::EntityLockRequested(request) => {

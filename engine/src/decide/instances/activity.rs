@@ -5,6 +5,7 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 
+use super::retries::AfterAttempt;
 use crate::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::decide::Plan;
 use crate::event::{EventExtension, activity_result};
@@ -22,11 +23,17 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     plan.push(Event::TaskClosed { item: item.clone() });
 
     // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).
-    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation)
-        && !plan.hold_failure_back(&item, &task, &record, &command)
-    {
-        let event = command.event(task.task_id, task.attempts(), plan.stamp.now);
-        plan.receive_result(&at, record, event);
+    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
+        let now = plan.stamp.now;
+        let event = || command.event(task.task_id, task.attempts(), now);
+        match plan.plan_next_attempt(&item, &task, &record, &command) {
+            AfterAttempt::Backoff => {}
+            AfterAttempt::Result => plan.receive_result(&at, record, event()),
+            AfterAttempt::EarlyFailure => {
+                let event = plan.with_early_end(event(), &record);
+                plan.receive_result(&at, record, event);
+            }
+        }
     }
     plan.emit(EndedRuns::of_activity(at, task.name, command.run_micros, command.failure.as_ref()));
     Ok(Reply::Done)
@@ -58,7 +65,7 @@ impl CompleteActivity {
         activity_result(
             self.time.unwrap_or(now),
             event,
-            EventExtension { run_micros: self.run_micros, attempts },
+            EventExtension { run_micros: self.run_micros, attempts, ..Default::default() },
         )
     }
 }

@@ -282,7 +282,7 @@ fn has_open_step(rows: &dyn View, at: &InstanceKey, record: &InstanceRecord, num
     record.open_calls > 0
         || record.critical_section.as_ref().is_some_and(|section| !section.granted)
         || has_row(rows, &TASKS, &first, |_| true)
-        || has_row(rows, &CHILDREN, &first, |child| !child.has_result)
+        || has_row(rows, &CHILDREN, &first, |child| child.is_open())
         || has_row(rows, &TIMERS, &first, |timer| timer.is_retry_pause)
 }
 

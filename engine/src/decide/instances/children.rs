@@ -4,8 +4,9 @@ use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus, TaskFailureDetails};
 
+use crate::command::Feature;
 use crate::decide::Plan;
-use crate::event::failure;
+use crate::event::{NO_ID, failure, history};
 use crate::report::Report;
 use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
 use crate::state::tables::CHILDREN;
@@ -17,27 +18,25 @@ use crate::{Event, read};
 /// A generation stores reports of its children up to this size in bytes, because some commands read all its children.
 const REPORT_BYTES: u64 = 16 << 20;
 
-/// Puts the result of a child into the inbox of its parent. The result is dropped if the parent's generation has
-/// ended or already has a result of this child (R4.40).
+/// Puts the result of a child into the inbox of its parent. The result is dropped if another generation has begun, or if the
+/// parent already has a result of this child (R4.40).
 pub(crate) fn receive_child_result(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     ended: ChildResultMessage,
 ) {
     let Some(mut record) = read::active(plan.view, at, ended.link.generation) else {
-        return plan.close_earlier_child(at, ended.link);
+        plan.close_earlier_child(at, ended.link);
+        return keep_child_result(plan, at, ended);
     };
     let item = ended.link.item(at.clone());
     let child = CHILDREN.get(plan.view, &item).filter(|child| !child.has_result);
     let Some(mut child) = child else { return };
 
-    plan.add_event(at, &mut record, answer(child.task_id, ended.result, ended.failure));
-    child.has_result = true;
-    child.report = ended.report;
-    if let Some(report) = &mut child.report {
-        // Each report leaves most of the remaining room to later ones.
-        let room = REPORT_BYTES.saturating_sub(record.report_bytes) / 16;
-        record.report_bytes += report.shrink(None, room as usize) as u64;
+    note_end(&mut record, &mut child, ended.report);
+    match ended.failure {
+        Some(failure) => plan.receive_child_failure(at, &mut record, &mut child, failure),
+        None => plan.add_event(at, &mut record, answer(child.task_id, ended.result, None)),
     }
     if let Some(cancel) = &mut record.cancel {
         cancel.open_children = cancel.open_children.saturating_sub(1);
@@ -47,6 +46,37 @@ pub(crate) fn receive_child_result(
         plan.write(at, record);
     }
     plan.push(Event::ChildWritten { item, child });
+}
+
+fn note_end(record: &mut InstanceRecord, child: &mut ChildRecord, report: Option<Box<Report>>) {
+    child.has_result = true;
+    child.report = report;
+    if let Some(report) = &mut child.report {
+        // Each report leaves most of the remaining room to later ones.
+        let room = REPORT_BYTES.saturating_sub(record.report_bytes) / 16;
+        record.report_bytes += report.shrink(None, room as usize) as u64;
+    }
+}
+
+/// A child may have won a race since its parent has failed, so the turn after a repair must see its result. A failure is not
+/// kept: the repair asks the child, which it may continue.
+fn keep_child_result(plan: &mut Plan<'_>, at: &InstanceKey, ended: ChildResultMessage) {
+    if ended.failure.is_some() || !plan.has(Feature::LateRequests) {
+        return;
+    }
+    let keeps = |it: &InstanceRecord| it.generation == ended.link.generation && it.keeps_results;
+    let Some(mut record) = read::head(plan.view, at).filter(keeps) else { return };
+    let item = ended.link.item(at.clone());
+    let Some(mut child) = CHILDREN.get(plan.view, &item).filter(|it| !it.has_result) else {
+        return;
+    };
+    let event = history(NO_ID, plan.stamp.now, answer(child.task_id, ended.result, None));
+    if plan.has_room_to_keep(&record, &event) {
+        plan.keep_event(at, &mut record, event);
+        note_end(&mut record, &mut child, ended.report);
+        plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
+        plan.push(Event::ChildWritten { item, child });
+    }
 }
 
 /// Creates the history event that contains the result of a child (R4.39).

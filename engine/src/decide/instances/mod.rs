@@ -6,7 +6,7 @@
 //! - [`start`], [`earlier_runs`]: a new orchestration, whose id may have been in use;
 //! - [`turn`], [`actions`], [`sizes`], [`outgoing`]: the commit of a turn, and what its actions do;
 //! - [`activity`], [`timers`], [`children`]: the results of steps;
-//! - [`retries`]: failed activities that the server runs again;
+//! - [`retries`], [`timer_answers`]: failed activities that the server runs again, and the timers that end this;
 //! - [`raise_event`], [`send_event`], [`backlog`]: external events;
 //! - [`request_keys`], [`key_room`]: requests that count once;
 //! - [`suspend`]: a pause that an operator asks for;
@@ -27,6 +27,7 @@ pub(crate) mod send_event;
 pub(crate) mod sizes;
 pub(crate) mod start;
 pub(crate) mod suspend;
+pub(crate) mod timer_answers;
 pub(crate) mod timers;
 pub(crate) mod turn;
 pub(crate) mod unread_events;

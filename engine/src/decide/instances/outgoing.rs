@@ -152,5 +152,13 @@ pub(crate) fn start_child(
     }
     let needs_ancestors = record.ancestors.is_some() || plan.has_undoing_rule(at);
     let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
-    StartMessage { request, parent: Some(Parent { info, link }), repaired_generations, ancestors }
+    let first_generation =
+        record.first_generation.filter(|_| plan.has(Feature::AwaitedCompensations));
+    StartMessage {
+        request,
+        parent: Some(Parent { info, link }),
+        repaired_generations,
+        ancestors,
+        first_generation: first_generation.unwrap_or(0),
+    }
 }

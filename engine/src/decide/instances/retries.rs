@@ -5,15 +5,15 @@
 //! key ends the pause. So a paused activity needs no memory, and the history does not grow.
 //!
 //! No retry may outlive the interest of the code, or a charge could succeed hours after its order was given up. The protocol
-//! does not say when the code has lost its interest. So the retries end with the generation, with a cancel, and with each timer.
+//! does not say when the code has lost its interest. So the retries end with the generation, with a cancellation, and with a timer
+//! that may have won against the activity ([`super::timer_answers`]).
 
 use bytes::Bytes;
-use durahub_proto::wire::history_event::EventType;
 
 use super::start::hash_seed;
 use crate::command::{CompleteActivity, EndPauses, Feature, WithdrawAttempt};
 use crate::decide::Plan;
-use crate::event::{NO_ID, event_type, is_fired_timer};
+use crate::event::{EarlyEnd, EventExtension, NO_ID, extended};
 use crate::repair::{History, Rewrite, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
@@ -39,47 +39,68 @@ pub(crate) fn end_pauses(plan: &mut Plan<'_>, command: &EndPauses) -> CommandRes
     Ok(Reply::Done)
 }
 
+/// The leader has not sent an attempt, because its retries have ended, or because a timer holds them.
 pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -> CommandResult {
     let item = command.task.key();
-    let task = read::task(plan.view, &item).filter(TaskRecord::has_ended_retries);
+    let may_be_held = |task: &TaskRecord| plan.has(Feature::TimerAnswers) && task.retry.is_some();
+    let task = read::task(plan.view, &item).filter(|it| it.has_ended_retries() || may_be_held(it));
     let task = task.ok_or(Rejection::TaskNotOpen)?;
     let mut record =
         read::active(plan.view, &item.at, item.generation).ok_or(Rejection::TaskNotOpen)?;
-    plan.pass_failure_on(item, task, &mut record);
+    if task.has_ended_retries() {
+        plan.pass_failure_on(item, task, &mut record);
+    } else {
+        plan.hold_or_send(item, task, &record);
+    }
     Ok(Reply::Done)
 }
 
+/// What becomes of the result of an attempt.
+pub(super) enum AfterAttempt {
+    /// The orchestration gets it.
+    Result,
+    /// The orchestration gets the failure, although the rule has time left.
+    EarlyFailure,
+    /// A further attempt is planned.
+    Backoff,
+}
+
 impl Plan<'_> {
-    /// Plans the next attempt after a failed one, if the command and the time allow it. Returns whether it did.
-    pub(super) fn hold_failure_back(
+    /// Plans the next attempt after a failed one, if the command and the time allow it.
+    pub(super) fn plan_next_attempt(
         &mut self,
         item: &ActionKey,
         task: &TaskRecord,
         record: &InstanceRecord,
         command: &CompleteActivity,
-    ) -> bool {
+    ) -> AfterAttempt {
         let (Some(failure), Some(retry_for)) = (&command.failure, command.retry_for) else {
-            return false;
+            return AfterAttempt::Result;
         };
         let since = task.retry.as_ref().map_or(self.clock, |it| it.since);
         let time_left = since.saturating_add(retry_for).saturating_sub(self.clock);
+        if time_left <= 0 || !record.accepts(Request::Turn) {
+            return AfterAttempt::Result;
+        }
         let is_wanted = record.accepts(Request::Retry)
             && item.first_number() >= record.retries_from
             && !record.overtaken_tasks.contains(&task.task_id);
-        if time_left <= 0 || !is_wanted {
-            return false;
+        if !is_wanted {
+            return AfterAttempt::EarlyFailure;
         }
         let failures = task.failures().saturating_add(1);
         let jitter = hash_seed(self.stamp.seed) % Retry::longest_jitter(failures) as u64;
         let pause = Retry::shortest_pause(failures) + jitter as i64;
-        let due = self.clock.saturating_add(pause.min(time_left).max(Retry::shortest_pause(1)));
-        let retry = Retry { failures, since, failure: failure.clone(), has_ended: false };
-        let task = TaskRecord {
-            scheduled: due,
-            lost_deliveries: 0,
-            retry: Some(Box::new(retry)),
-            ..task.clone()
-        };
+        let retry = Retry { failures, since, failure: failure.clone(), ..Default::default() };
+        let task = TaskRecord { retry: Some(Box::new(retry)), ..task.clone() };
+        self.begin_backoff(item, task, pause.min(time_left).max(Retry::shortest_pause(1)));
+        AfterAttempt::Backoff
+    }
+
+    /// Stores the attempt after `item`, which becomes ready after `pause` nanoseconds.
+    fn begin_backoff(&mut self, item: &ActionKey, task: TaskRecord, pause: i64) {
+        let due = self.clock.saturating_add(pause);
+        let task = TaskRecord { scheduled: due, lost_deliveries: 0, ..task };
         let timer = TimerRecord {
             format: FORMAT,
             kind: TimerKind::Retry.into(),
@@ -89,17 +110,37 @@ impl Plan<'_> {
         };
         self.push(Event::TaskOpened { item: item.next_attempt(), task: Box::new(task) });
         self.store_timer(item.next_attempt(), timer);
-        true
     }
 
     /// Handles the timer of a pause.
     pub(super) fn end_pause(&mut self, item: &ActionKey, mut record: InstanceRecord) {
         let Some(task) = read::task(self.view, item) else { return };
-        if record.accepts(Request::Retry) {
+        if !record.accepts(Request::Retry) {
+            self.pass_failure_on(item.clone(), task, &mut record);
+        } else if record.unanswered_timer.is_some() {
+            self.hold_or_send(item.clone(), task, &record);
+        } else {
             let class = WorkClass::of_activity(&task, &record.tags);
             self.emit(Effect::ActivityReady { item: item.clone(), class });
+        }
+    }
+
+    /// Moves an attempt whose backoff is over to a new key. While a timer waits for its turn, the attempt waits too.
+    pub(super) fn hold_or_send(
+        &mut self,
+        item: ActionKey,
+        mut task: TaskRecord,
+        record: &InstanceRecord,
+    ) {
+        self.clear_pause(&item, &task);
+        self.push(Event::TaskClosed { item: item.clone() });
+        let is_held = record.unanswered_timer.is_some();
+        task.retry.iter_mut().for_each(|retry| retry.is_held = is_held);
+        if is_held {
+            self.begin_backoff(&item, task, Retry::HOLD);
         } else {
-            self.pass_failure_on(item.clone(), task, &mut record);
+            let task = TaskRecord { scheduled: self.stamp.now, ..task };
+            self.open_attempt(item.next_attempt(), task, record);
         }
     }
 
@@ -151,8 +192,18 @@ impl Plan<'_> {
         let attempts = task.failures();
         let result =
             CompleteActivity { failure: task.retry.map(|it| it.failure), ..Default::default() };
-        self.add_to_inbox(&item.at, record, result.event(task.task_id, attempts, self.stamp.now));
+        let event = result.event(task.task_id, attempts, self.stamp.now);
+        self.add_to_inbox(&item.at, record, self.with_early_end(event, record));
         self.push(Event::TaskClosed { item });
+    }
+
+    /// Lets the last failure of an activity say why its retries have ended.
+    pub(super) fn with_early_end(&self, failure: Bytes, record: &InstanceRecord) -> Bytes {
+        if !self.has(Feature::TimerAnswers) {
+            return failure;
+        }
+        let cause = if record.is_terminating() { EarlyEnd::Termination } else { EarlyEnd::Timer };
+        extended(&failure, EventExtension { early_end: cause.into(), ..Default::default() })
     }
 }
 
@@ -164,25 +215,4 @@ pub(crate) fn overtaken_before_repair(past: &History, rewrite: &Rewrite) -> Vec<
         step.kind == StepKind::Activity && step.last.is_none() && Some(step.first) < last_fired
     };
     past.steps.iter().filter(is_overtaken).map(|it| past.events[it.first].event_id).collect()
-}
-
-/// Returns the number below which the steps of a turn may have lost a race. `None` if the turn has no timer among its `events`.
-/// The steps that it has begun have the numbers from `first` up to `next`.
-///
-/// These steps usually answer the timer, like the charge after a wait. But say that one timer limits a whole order, and arrives in
-/// one turn with the result of `reserve`. The code calls `charge`, sees the timer, and calls `release`. Any earlier event can have
-/// begun a step in this way, so only the last step is taken as the answer to the timer.
-pub(super) fn overtaken_by_timer(events: &[Bytes], first: u64, next: u64) -> Option<u64> {
-    let timer = events.iter().rposition(|it| is_fired_timer(it))?;
-    let follows_progress = events[..timer].iter().any(can_begin_step);
-    Some(if follows_progress { first.max(next.saturating_sub(1)) } else { first })
-}
-
-/// Whether the code of an orchestrator sees an event.
-fn can_begin_step(event: &Bytes) -> bool {
-    use EventType::{ExecutionResumed, ExecutionRewound, ExecutionSuspended};
-    !matches!(
-        event_type(event),
-        Some(ExecutionSuspended(_) | ExecutionResumed(_) | ExecutionRewound(_))
-    )
 }

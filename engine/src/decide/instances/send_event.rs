@@ -8,7 +8,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::continue_as_new::reserve_suspension;
-use super::raise_event::check_room;
+use super::raise_event::add_or_keep;
 use super::start::next_run;
 use crate::command::{Feature, SendEvent};
 use crate::decide::Plan;
@@ -18,7 +18,8 @@ use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{KEPT_EVENTS, TASKS};
 use crate::state::{
-    Backlog, InstanceKey, InstanceRecord, KeyRecord, Phase, Position, Request, Suspension,
+    Backlog, InstanceKey, InstanceRecord, KeyRecord, Phase, Position, Request, Rerun, SkipReason,
+    Suspension,
 };
 use crate::{Effect, Event, read};
 
@@ -27,7 +28,8 @@ use crate::{Effect, Event, read};
 /// For example, a shop sends `add` to the cart of a customer. The first event starts the cart, the next ones join this run, and
 /// one after the checkout starts the next run.
 pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResult {
-    let SendEvent { hub, request, key, start, only_if_missing, start_hash } = command;
+    let SendEvent { hub, request, key, start, only_if_missing, start_hash, is_kept_after_end } =
+        command;
     let at = InstanceKey::new(hub, request.instance_id);
     if let Some(key) = &key
         && let Some((_, earlier)) = plan.earlier_request(&at, key)?
@@ -46,6 +48,7 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
     let (mut has_started, mut dropped_events) = (false, 0);
     match (start, read::head(plan.view, &at)) {
         (None, None) => return Err(Rejection::NotFound { instance: at.instance }),
+        (None, Some(record)) if is_kept_after_end => add_or_keep(plan, &at, record, event)?,
         (None, Some(record)) => raise(plan, &at, record, event)?,
         _ if read::hub_closed(plan.view, hub) => return Err(Rejection::HubDeleted),
         // No run would see the event, because a termination and a cancel start no next run.
@@ -56,12 +59,16 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
             });
         }
         // The orchestration is active, or the request does not allow a next run after this end.
-        (Some(start), Some(record))
-            if only_if_missing
-                || !is_replaced(&record, &start)
-                || !plan.allows_new_start(&at, &record) =>
-        {
+        (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
             raise(plan, &at, record, event)?
+        }
+        (_, Some(record)) if let Some(obstacle) = plan.obstacle(&at, &record, Rerun::NewStart) => {
+            return Err(match obstacle {
+                SkipReason::DueUndoing => {
+                    Rejection::UnfinishedCompensation { instance: at.instance }
+                }
+                _ => refusal(&at, record.phase()),
+            });
         }
         // The id is new, or its last run has ended.
         (Some(start), ended) => {
@@ -122,16 +129,13 @@ fn is_replaced(record: &InstanceRecord, start: &wire::CreateInstanceRequest) -> 
 fn raise(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
-    mut record: InstanceRecord,
+    record: InstanceRecord,
     event: Bytes,
 ) -> Result<(), Rejection> {
     if !record.accepts(Request::CheckedEvent) {
         return Err(refusal(at, record.phase()));
     }
-    check_room(plan, at, &record)?;
-    plan.add_to_inbox(at, &mut record, event);
-    plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
-    Ok(())
+    add_or_keep(plan, at, record, event)
 }
 
 /// The run that follows a completed one. It takes over the external events of the inbox, from the first starting event on.
@@ -157,7 +161,7 @@ impl NextRun {
         record: &InstanceRecord,
         received: Position,
     ) -> Option<NextRun> {
-        if !plan.allows_new_start(at, record) {
+        if plan.obstacle(at, record, Rerun::NewStart).is_some() {
             return None;
         }
         let mut unseen = read::inbox_one_by_one(plan.view, at, Some(received));

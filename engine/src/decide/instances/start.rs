@@ -42,7 +42,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     let start_hash = command.value_hash;
     let is_repeated =
         !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
-    let runs_once = existing.as_ref().is_some_and(|it| !plan.allows_new_start(&at, it));
+    let obstacle = existing.as_ref().and_then(|it| plan.obstacle(&at, it, Rerun::NewStart));
+    let runs_once = obstacle == Some(SkipReason::RunsOnce);
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
         ReuseDecision::Create if !runs_once => {}
@@ -55,6 +56,10 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         Some(old) if !old.accepts(Request::Replace) => return Err(refusal(&at, old.phase())),
         Some(old) if old.is_terminating() && plan.needs_undoing(&at, old) => {
             return Err(Rejection::Undoing { instance: at.instance });
+        }
+        // A restart from a Functions app is such a start.
+        _ if obstacle.is_some() => {
+            return Err(Rejection::UnfinishedCompensation { instance: at.instance });
         }
         _ => {}
     }
@@ -82,13 +87,6 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     let request = restart_request(plan, &at, &record);
     create(plan, &at, Some(&record), request, None);
     Ok(Reply::Started { instance: at.instance })
-}
-
-impl Plan<'_> {
-    /// Whether a start without a parent may replace an orchestration, if its reuse policy says so.
-    pub(crate) fn allows_new_start(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        self.obstacle(at, record, Rerun::NewStart).is_none()
-    }
 }
 
 /// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
@@ -122,18 +120,24 @@ fn start_unless_active(
     existing: Option<InstanceRecord>,
     message: StartMessage,
 ) {
-    let StartMessage { request, parent, repaired_generations, ancestors } = message;
+    let StartMessage { request, parent, repaired_generations, ancestors, first_generation } =
+        message;
     let was_started_by = |old: &InstanceRecord, generations: &[u64]| {
         old.parent_instance() == parent.as_ref().map(Parent::instance)
             && old.link.is_some_and(|link| generations.contains(&link.generation))
     };
     let is_repeated = |old: &InstanceRecord| was_started_by(old, &repaired_generations);
+    let is_of_earlier_round = |old: &InstanceRecord| {
+        old.parent_instance() == parent.as_ref().map(Parent::instance)
+            && old.link.is_some_and(|link| (1..=link.generation).contains(&first_generation))
+    };
     if let Some(old) = &existing {
         let rerun = match &parent {
             None => Rerun::NewStart,
             Some(it) if is_repeated(old) || was_started_by(old, &[it.link.generation]) => {
                 Rerun::OwnParent
             }
+            Some(_) if is_of_earlier_round(old) => Rerun::NextRound,
             Some(_) => Rerun::OtherParent,
         };
         if let Some(details) = refusal_of_child(at, old, plan.obstacle(at, old, rerun)) {

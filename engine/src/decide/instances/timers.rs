@@ -1,18 +1,18 @@
 //! `FireTimers` fires the timers that are due (contract section 4.6).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 
 use super::{backlog, request_keys};
-use crate::command::FireTimers;
-use crate::decide::Plan;
+use crate::command::{Feature, FireTimers};
 use crate::decide::entities::entity_queue::EntityUpdate;
 use crate::decide::entities::signal_entity::delete_request_ids;
+use crate::decide::{Plan, legacy};
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Reply};
-use crate::state::tables::{DUE_TIMERS, TASKS, TIMERS};
+use crate::state::tables::{DUE_TIMERS, TIMERS};
 use crate::state::{ActionKey, InstanceKey, InstanceRecord, Operation, TimerKind, is_entity};
 use crate::{Effect, Event, read};
 
@@ -28,36 +28,35 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
         false => due,
     };
     let due = due.limit(BATCH).keys(plan.view);
-    // The failures must come before their timers, and the rest of the command must see the changed rows.
-    match end_retries(plan, &due) {
+    let has_changed = match plan.has(Feature::TimerAnswers) {
+        true => hold_retries(plan, &due),
+        false => legacy::end_retries_before_timers(plan, &due),
+    };
+    // The rest of the command must see the changed rows.
+    match has_changed {
         true => plan.afterwards(|plan| fire_all(plan, command, due)),
         false => fire_all(plan, command, due),
     }
     Ok(Reply::Done)
 }
 
-/// Ends the retries in the orchestrations whose own timers are due. Returns whether that has changed a row.
-fn end_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
-    let view = plan.view;
-    let is_of_code =
-        |item: &ActionKey| TIMERS.get(view, item).is_some_and(|it| it.kind() == TimerKind::Timer);
-    let timers = due.iter().map(|(_, item)| item).filter(|it| is_of_code(it));
-    let mut has_changed = false;
-    for (at, generation) in BTreeSet::from_iter(timers.map(|it| (&it.at, it.generation))) {
-        // The timer itself is a pending step.
-        let Some(mut record) = read::active(view, at, generation).filter(|it| it.pending > 1)
-        else {
-            continue;
-        };
-        if TASKS.with((at, generation)).is_empty(view) {
-            continue;
+/// Holds the retries in the orchestrations whose own timers are due. Returns whether that has changed a row.
+fn hold_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
+    let mut changed = BTreeMap::new();
+    for (_, item) in due {
+        let timer = TIMERS.get(plan.view, item).filter(|it| it.kind() == TimerKind::Timer);
+        let Some(timer) = timer else { continue };
+        let record = changed.get(&item.at).cloned().or_else(|| read::head(plan.view, &item.at));
+        if let Some(mut record) =
+            record.filter(|it| it.generation == item.generation && !it.is_terminal())
+            && plan.hold_retries(&item.at, &mut record, &timer)
+        {
+            changed.insert(item.at.clone(), record);
         }
-        let (old, next) = (record.retries_from, record.next_number);
-        plan.end_retries(at, &mut record, next);
-        if record.retries_from != old {
-            plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
-            has_changed = true;
-        }
+    }
+    let has_changed = !changed.is_empty();
+    for (at, record) in changed {
+        plan.push(Event::InstanceWritten { at, record: Box::new(record) });
     }
     has_changed
 }

@@ -14,12 +14,14 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use super::actions::{self, GenerationEnd, SortedActions};
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
-use super::{backlog, retries, sizes};
+use super::timer_answers::{Reaction, overtaken_by_timer};
+use super::{backlog, sizes};
 use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::endings::terminate::cascade_in;
 use crate::decide::entities::entity_calls;
+use crate::decide::repairs::repair_turn::RepairVerdict;
 use crate::event::{NO_ID, failure, history, is_failed_step, orchestrator_started, without_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
@@ -46,7 +48,14 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.next_custom_status = command.next_custom_status;
     let inherited = turn.record.next_custom_status.take();
     let custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
-    if !command.actions.is_empty() || custom_status != turn.record.custom_status {
+    let has_new_status = custom_status != turn.record.custom_status;
+    turn.record.reports_ends = command.reports_ends;
+    turn.reaction = match () {
+        () if !command.actions.is_empty() => Reaction::NewAction,
+        () if has_new_status || !command.reports_ends => Reaction::Unclear,
+        () => Reaction::None,
+    };
+    if !command.actions.is_empty() || has_new_status {
         // The first event is `orchestratorStarted`.
         backlog::note_reaction(&mut turn.record, &turn.appended[1..]);
     }
@@ -59,6 +68,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     }
     let entity_ids = plan.entity_id_limit(turn.id_limit);
     let sorted = actions::sort(command.actions)
+        .map(|sorted| turn.judge_repair(plan, sorted))
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, entity_ids))
         .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
     turn.execute(plan, sorted);
@@ -117,6 +127,8 @@ pub(crate) struct TurnCommit {
     pub(crate) inherits_tags: bool,
     pub(crate) resends_events: bool,
     pub(crate) next_custom_status: Option<Text>,
+    pub(crate) reaction: Reaction,
+    pub(crate) repair: RepairVerdict,
     pub(crate) now: i64,
 }
 
@@ -222,19 +234,27 @@ impl TurnCommit {
                 self.classify_timers(plan, &sorted);
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
+                    self.mark_repeated_request(id);
                 }
                 self.record.renewed_timers.clear();
-                // The first event is `orchestratorStarted`.
-                let events = &self.appended[1..received];
-                if !ends
-                    && let Some(next) =
-                        retries::overtaken_by_timer(events, first_step, self.record.next_number)
-                {
-                    plan.end_retries(&self.at, &mut self.record, next);
+                self.stop_repaired_children(plan);
+                if !ends {
+                    self.decide_retries(plan, received, first_step);
                 }
                 self.commit(plan, sorted.outcome);
             }
             Err(problem) => self.fail(plan, problem),
+        }
+    }
+
+    fn decide_retries(&mut self, plan: &mut Plan<'_>, received: usize, first_step: u64) {
+        // A command can state a lower command set than the one that has held the retries.
+        if plan.has(Feature::TimerAnswers) || self.record.unanswered_timer.is_some() {
+            return self.answer_timers(plan, received, first_step);
+        }
+        let events = &self.appended[1..received];
+        if let Some(next) = overtaken_by_timer(events, first_step, self.record.next_number) {
+            plan.end_retries(&self.at, &mut self.record, next);
         }
     }
 
@@ -287,7 +307,7 @@ impl TurnCommit {
             tags: action.tags.clone(),
         };
         self.appended.push(history(id, self.now, EventType::TaskScheduled(scheduled)));
-        if self.answer_attempt(plan, id, &action) {
+        if self.withhold_activity(id) || self.answer_attempt(plan, id, &action) {
             return;
         }
         let task = TaskRecord {
@@ -328,6 +348,7 @@ impl TurnCommit {
             operation: None,
             is_retry_pause: self.pauses_for_retry,
             limited_steps: self.limited_steps,
+            later_steps: 0,
         };
         let item = self.record.next_key(&self.at);
         self.timers.push((item, timer));
@@ -364,13 +385,16 @@ impl TurnCommit {
     fn continue_generation(mut self, plan: &mut Plan<'_>) {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
+        let later_steps = if plan.has(Feature::TimerAnswers) { self.record.next_number } else { 0 };
         for (item, timer) in std::mem::take(&mut self.timers) {
-            plan.store_timer(item, timer);
+            plan.store_timer(item, TimerRecord { later_steps, ..timer });
         }
         for (item, child) in std::mem::take(&mut self.children) {
             plan.push(Event::ChildWritten { item, child });
         }
-        plan.send_deferred_messages(&self.at, &mut self.record);
+        if self.record.repair_turn.is_none() {
+            plan.send_deferred_messages(&self.at, &mut self.record, false);
+        }
         let remaining = read::first_position(plan.view, &self.at, self.processed);
         if !self.record.is_suspended() {
             self.record.status = OrchestrationStatus::Running.into();

@@ -122,10 +122,19 @@ fn check_target(
     let may_drop_work = !plan.predates(Feature::UnawaitedSteps)
         && action.drops_unawaited(filter, record.status())
         && (step.spec.recursive || read::has_work_to_drop(plan.view, at, record));
+    let is_cancel = action == JobAction::Cancel;
+    let may_stop_late = plan.has(Feature::LateRequests)
+        && action.drops_unawaited(filter, record.status())
+        && record.takes_late_stop(is_cancel);
     if !action.applies_to(record.status()) && !may_drop_work {
-        return Err(SkipReason::WrongStatus);
+        if !may_stop_late {
+            return Err(SkipReason::WrongStatus);
+        }
+        if is_cancel && plan.needs_handler_after_failure(at, record) {
+            return Err(SkipReason::NeedsHandler);
+        }
     }
-    if (record.handler_of.is_some() && action == JobAction::Cancel)
+    if (record.handler_of.is_some() && is_cancel)
         || (action.skips_undoing(filter, &record.name) && plan.is_undoing(at, record))
     {
         return Err(SkipReason::Handler);

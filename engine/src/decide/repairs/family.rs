@@ -13,7 +13,7 @@ use crate::command::{RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::instances::start::{add_execution_started, new_execution_id};
-use crate::event::failure;
+use crate::event::{EventCategory, failure};
 use crate::read;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::RewindMessage;
@@ -73,7 +73,7 @@ fn follow(
     reason: Option<Text>,
 ) -> bool {
     let is_settled = record.handler.as_ref().is_some_and(|it| it.is_waived);
-    if record.generation != own.generation || is_settled {
+    if record.generation != own.generation || is_settled || record.late_stop.is_some() {
         return false;
     }
     record.last_repair = own.time;
@@ -91,7 +91,7 @@ fn follow(
             if (record.has_completed_undoing() || record.is_handler())
                 && plan.obstacle(at, &record, Rerun::Restart).is_none() =>
         {
-            start_over(plan, at, record);
+            start_over(plan, at, record, options);
             true
         }
         _ => false,
@@ -100,8 +100,15 @@ fn follow(
 
 /// Gives an orchestration a new first turn. Unlike a restart, this keeps its parent and its old history.
 ///
-/// The input is that of the last generation, because a handler undoes no step from before continue-as-new.
-fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord) {
+/// The input is that of the last generation, because a handler undoes no step from before continue-as-new. The events that
+/// neither a turn nor the handler has seen arrive. Any other one may be a payment that the handler has refunded.
+fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord, options: &RepairOptions) {
+    let mut unseen = Vec::new();
+    if options.has_repair_turn {
+        unseen = read::unprocessed_events(plan.view, at, &old);
+        unseen.drain(..unseen.len().min(old.events_seen_by_handler()));
+        unseen.retain(|event| EventCategory::of(event) == EventCategory::Raised);
+    }
     let (input, now) = (read::input(plan.view, at, &old), plan.stamp.now);
     let mut record = InstanceRecord {
         status: OrchestrationStatus::Running.into(),
@@ -115,6 +122,7 @@ fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord) {
     };
     plan.ask_handled_instance(at, &mut record);
     add_execution_started(plan, at, &mut record, now, input);
+    unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
     match plan.new_deadline(at, &record, plan.clock) {
         None => plan.write(at, record),
         deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),

@@ -1,7 +1,7 @@
-//! The events that an ended orchestration keeps, so that a rewind or a reset can deliver them (R4.52).
+//! The events that an ended orchestration keeps, so that a repair, a rewind or a reset can deliver them (R4.52).
 //!
 //! Every end keeps the external events and the results in the inbox. After a failure or a termination, the orchestration
-//! also keeps what arrives later and would not come a second time: results, and the events of other orchestrations.
+//! also keeps what arrives later and would not come a second time: results, and external events.
 //!
 //! A repair can use no more than fits into a history. Further external events are only counted, so that a preview can name them.
 
@@ -13,7 +13,7 @@ use crate::decide::Plan;
 use crate::event::{EventCategory, event_type, is_call_result};
 use crate::sizes::InstanceSizes;
 use crate::state::tables::KEPT_EVENTS;
-use crate::state::{InstanceKey, InstanceRecord};
+use crate::state::{InstanceKey, InstanceRecord, Phase};
 
 impl Plan<'_> {
     /// Keeps an event if a repair can use it. The caller must store `record`.
@@ -26,21 +26,36 @@ impl Plan<'_> {
         if EventCategory::of(&event) == EventCategory::Other && !is_call_result(&event) {
             return;
         }
-        let bytes = record.kept_bytes + event.len() as u64;
-        let is_full = record.dropped_events > 0
-            || InstanceSizes::exceeds(
-                self.limits.history_events,
-                u64::from(record.kept_events) + 1,
-            )
-            || InstanceSizes::exceeds(self.limits.history_bytes, bytes);
-        if !is_full {
+        if self.has_room_to_keep(record, &event) {
+            record.kept_bytes += event.len() as u64;
             self.push(Event::EventKept { at: at.clone(), number: record.kept_events, event });
-            (record.kept_events, record.kept_bytes) = (record.kept_events + 1, bytes);
+            record.kept_events += 1;
         } else if matches!(event_type(&event), Some(EventType::EventRaised(_))) {
             record.dropped_events = record.dropped_events.saturating_add(1);
         } else {
             // A repair then sends each step without a result again.
             record.keeps_results = false;
+        }
+    }
+
+    pub(crate) fn has_room_to_keep(&self, record: &InstanceRecord, event: &[u8]) -> bool {
+        let events = u64::from(record.kept_events) + 1;
+        let bytes = record.kept_bytes + event.len() as u64;
+        record.dropped_events == 0
+            && !InstanceSizes::exceeds(self.limits.history_events, events)
+            && !InstanceSizes::exceeds(self.limits.history_bytes, bytes)
+    }
+
+    /// Keeps an external event for an orchestration that has ended, unless it has completed.
+    pub(crate) fn keep_late_event(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        event: Bytes,
+    ) {
+        if record.phase() != Phase::Completed {
+            self.keep_event(at, &mut record, event);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
     }
 

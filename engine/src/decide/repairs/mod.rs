@@ -5,6 +5,7 @@
 //!
 //! - [`repair`], [`new_history`]: rewinds and resets;
 //! - [`family`]: the repair that follows a plan for an orchestration and its descendants;
+//! - [`repair_turn`]: the turn in which the code decides whether the steps of that repair run again;
 //! - [`step_control`]: the change of one open step;
 //! - [`kept`]: the events that an ended orchestration keeps for a repair;
 //! - [`repaired_handlers`]: the repair of a handler, whose instance may have been repaired too.
@@ -13,5 +14,6 @@ pub(crate) mod family;
 pub(crate) mod kept;
 pub(crate) mod new_history;
 pub(crate) mod repair;
+pub(crate) mod repair_turn;
 pub(crate) mod repaired_handlers;
 pub(crate) mod step_control;

@@ -18,7 +18,8 @@ use crate::decide::instances::continue_as_new::reserve_suspension;
 use crate::decide::instances::outgoing::start_child;
 use crate::decide::instances::retries::overtaken_before_repair;
 use crate::decide::instances::start::{new_execution_id, start_by_message};
-use crate::event::{EventCategory, EventExtension, NO_ID, history};
+use crate::decide::legacy::take_back::earlier_attempt;
+use crate::event::{EventCategory, EventExtension, NO_ID, history, time_of};
 use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
@@ -109,11 +110,12 @@ pub(crate) fn apply(
     let mut past = History::read(plan.view, at, &old);
     let rewrite = match request.planned.as_ref().zip(request.options) {
         Some((planned, options)) => {
-            Rewrite::of_parent(&past, &old, options, &|number| planned.contains_key(&number))
+            let is_planned = |number| planned.contains_key(&number);
+            Rewrite::of_parent(&past, &old, options, plan.clock, &is_planned)
         }
         None => Rewrite::of(&past, &old, request.step, request.options),
     };
-    let rewrite = rewrite.map_err(|(reason, _)| reason)?;
+    let mut rewrite = rewrite.map_err(|(reason, _)| reason)?;
     // A running parent that only takes failures back is not interrupted.
     let goes_on = request.planned.is_some() && !old.is_terminal();
     let kept = goes_on.then(|| (old.deadline, old.next_attempts.clone()));
@@ -121,6 +123,9 @@ pub(crate) fn apply(
     plan.obstacle(at, &old, rerun).map_or(Ok(()), Err)?;
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
+    if rewrite.turn.is_some() {
+        fire_overdue_timers(plan, &mut past, &mut rewrite);
+    }
     renumber(&mut past, &rewrite);
     // The result of an open entity call still names an old generation, and must be accepted.
     let has_open_call =
@@ -135,7 +140,9 @@ pub(crate) fn apply(
         renewed_timers,
         ..plan.end_generation(at, old, &Ending::Repair)
     };
-    if !plan.predates(Feature::ServerRetries) {
+    if let Some(expected) = &rewrite.turn {
+        record.repair_turn = Some(Box::new(plan.repair_turn(&past, expected)));
+    } else if !plan.predates(Feature::ServerRetries) {
         record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
     }
     plan.ask_handled_instance(at, &mut record);
@@ -156,6 +163,11 @@ pub(crate) fn apply(
     append_all(plan, at, &mut record, events);
     continue_steps(plan, at, &mut record, &past, &rewrite, &request);
 
+    if rewrite.end == 0 {
+        // The first turn runs again, and each generation begins with `executionStarted`.
+        let started = copy_event(&past, 1, &record, parent_execution.as_ref());
+        plan.add_to_inbox(at, &mut record, started);
+    }
     let rewound = wire::ExecutionRewoundEvent {
         reason: request.reason,
         parent_execution_id: parent_execution,
@@ -198,26 +210,52 @@ fn kept_events(
     record: &mut InstanceRecord,
     parent_execution: Option<&Text>,
 ) -> Vec<bytes::Bytes> {
+    let mut events = Vec::with_capacity(rewrite.end);
+    for index in (0..rewrite.end).filter(|it| rewrite.keeps(*it)) {
+        if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
+            record.hidden.push(events.len() as u32);
+        }
+        events.push(copy_event(past, index, record, parent_execution));
+    }
+    events
+}
+
+/// Returns an event for the new generation, which has new execution ids.
+fn copy_event(
+    past: &History,
+    index: usize,
+    record: &InstanceRecord,
+    parent_execution: Option<&Text>,
+) -> Bytes {
+    let event = &past.events[index];
+    let Some(EventType::ExecutionStarted(started)) = &event.event_type else {
+        return past.encoded[index].clone();
+    };
     let ids = ExecutionIds {
         execution: &record.execution_id,
         parent: parent_execution.map(Text::as_str),
     };
-    let mut events = Vec::with_capacity(rewrite.end);
-    for (index, event) in past.events.iter().enumerate() {
-        if !rewrite.keeps(index) {
-            continue;
+    replace_execution_ids(event.event_id, event.timestamp, started.clone(), &ids)
+}
+
+/// Puts the overdue timers into the new inbox, so that the next turn has them. An event that came in time stays before its timer.
+fn fire_overdue_timers(plan: &Plan<'_>, past: &mut History, rewrite: &mut Rewrite) {
+    let mut overdue = Vec::new();
+    for (number, step) in past.steps.iter().enumerate() {
+        if step.last.is_none() && rewrite.keeps(step.first) {
+            overdue
+                .extend(past.due(step).filter(|due| *due <= plan.clock).map(|due| (due, number)));
         }
-        if let Some(EventType::ExecutionRewound(_)) = event.event_type {
-            record.hidden.push(events.len() as u32);
-        }
-        events.push(match &event.event_type {
-            Some(EventType::ExecutionStarted(started)) => {
-                replace_execution_ids(event.event_id, event.timestamp, started.clone(), &ids)
-            }
-            _ => past.encoded[index].clone(),
-        });
     }
-    events
+    overdue.sort_unstable();
+    let mut events = std::mem::take(&mut rewrite.inbox).into_iter().peekable();
+    for (due, number) in overdue {
+        let is_earlier =
+            |event: &usize| *event < past.stored || time_of(&past.encoded[*event]) <= due;
+        rewrite.inbox.extend(std::iter::from_fn(|| events.next_if(is_earlier)));
+        rewrite.inbox.push(past.fire_timer(number, plan.stamp.now));
+    }
+    rewrite.inbox.extend(events);
 }
 
 /// Adds `shift` nanoseconds to the due times of the open timers.
@@ -285,6 +323,8 @@ fn continue_steps(
     request: &RepairRequest<'_>,
 ) {
     let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
+    let defers_children =
+        rewrite.turn.is_some() || request.options.is_some_and(|it| it.defers_children);
     let options = request.options.map(|it| RepairOptions {
         deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
         ..it.of_child()
@@ -292,12 +332,14 @@ fn continue_steps(
     for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
         match (past.event(step.first), &step.child) {
             (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
+                let is_older = rewrite.turn.as_ref().is_some_and(|it| step.turn < it.last_turn);
                 let timer = TimerRecord {
                     format: FORMAT,
                     kind: TimerKind::Timer.into(),
                     due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
                     timer_id: past.events[step.first].event_id,
                     fire_at: created.fire_at,
+                    later_steps: if is_older { record.next_number + 1 } else { 0 },
                     ..Default::default()
                 };
                 plan.store_timer(record.next_key(at), timer);
@@ -306,7 +348,11 @@ fn continue_steps(
             (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
                 let item = ActionKey { generation: record.generation, ..old.clone() };
                 let task_id = past.events[step.first].event_id;
-                let planned = request.planned.as_ref().map(|all| all.get(&item.number));
+                // The code may have given up a child from before the last steps.
+                let may_go_on =
+                    rewrite.turn.is_none() || needs.get(&number) == Some(&ChildNeed::NewResult);
+                let planned =
+                    request.planned.as_ref().map(|all| all.get(&item.number).filter(|_| may_go_on));
                 let message = needs.get(&number).map(|need| RewindMessage {
                     start: start_child(
                         plan,
@@ -325,7 +371,8 @@ fn continue_steps(
                         .cloned()
                         .map(Box::new),
                     earlier_link: planned
-                        .and_then(|_| past.earlier_attempt(step))
+                        .filter(|_| rewrite.turn.is_none())
+                        .and_then(|_| earlier_attempt(past, step))
                         .map(|(_, link)| link),
                     plan: planned
                         .map(|it| Box::new(it.map(|it| it.plan.clone()).unwrap_or_default())),
@@ -337,10 +384,10 @@ fn continue_steps(
                     report: if message.is_none() { child.report.clone() } else { None },
                     previous_link: Some(child.link(old)),
                     deferred: message.map(Box::new),
+                    held_failure: None,
                     ..child.clone()
                 };
-                if child.deferred.is_some() && request.options.is_some_and(|it| it.defers_children)
-                {
+                if child.deferred.is_some() && defers_children {
                     record.has_deferred_children = true;
                     plan.push(Event::ChildWritten { item, child });
                 } else {
@@ -362,13 +409,22 @@ impl Plan<'_> {
         self.push(Event::ChildWritten { item, child });
     }
 
-    /// Lets the children continue that have waited for the first turn after a repair.
-    pub(crate) fn send_deferred_messages(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
-        if std::mem::take(&mut record.has_deferred_children) {
-            let children = read::children(self.view, at, record.generation).into_iter();
-            for (item, child) in children.filter(|(_, child)| child.deferred.is_some()) {
-                self.continue_child(item, child);
+    /// Sends the messages that have waited for the first turn after a repair. If `is_stopped`, the children only report their ends.
+    pub(crate) fn send_deferred_messages(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        is_stopped: bool,
+    ) {
+        if !std::mem::take(&mut record.has_deferred_children) {
+            return;
+        }
+        for (item, mut child) in read::children(self.view, at, record.generation) {
+            let Some(message) = &mut child.deferred else { continue };
+            if is_stopped {
+                message.drop_plan();
             }
+            self.continue_child(item, child);
         }
     }
 }

@@ -108,7 +108,11 @@ fn fire_timer(
     let (item, timer) =
         timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
     plan.push(Event::TimerCleared { item, due: timer.due });
-    plan.end_retries(at, record, record.next_number);
+    if plan.has(Feature::TimerAnswers) {
+        plan.hold_retries(at, record, &timer);
+    } else {
+        plan.end_retries(at, record, record.next_number);
+    }
     let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: id };
     plan.add_event(at, record, EventType::TimerFired(fired));
     Some(())
@@ -156,7 +160,7 @@ pub(crate) fn next_attempt(history: &History, step: &Step) -> Option<NextAttempt
 }
 
 /// Python repeats an unset input as an empty one.
-fn hash_input(input: Option<&Text>) -> u64 {
+pub(crate) fn hash_input(input: Option<&Text>) -> u64 {
     read::hash_event(input.map_or("", Text::as_str).as_bytes())
 }
 

@@ -1,18 +1,16 @@
 //! Reads what the repair of a family must know about one of its members.
 
-use std::collections::BTreeSet;
-
-use durahub_proto::wire::history_event::EventType;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
+use crate::decide::legacy::take_back;
 use crate::read::{self, ListFilter};
+use crate::repair::failures::{is_step_error, names_failed_step, quotes_a_step};
+use crate::repair::last_steps::LastSteps;
 use crate::repair::preview::{group, merge, receivers_of_messages};
-use crate::repair::take_back::last_reaction;
-use crate::repair::{
-    GetRepair, History, Rewrite, Step, StepEffect, StepGroup, StepKind, is_nondeterminism,
-};
+use crate::repair::{GetRepair, History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind};
 use crate::state::message::{ChildRef, ParentRef};
-use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
+use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
 use crate::view::View;
 
 /// Asks how one orchestration could go on.
@@ -33,7 +31,7 @@ pub struct GetDiagnosis {
     /// The filter of a job.
     #[prost(message, optional, tag = "5")]
     pub filter: Option<ListFilter>,
-    /// See [`DiagnosedChild::earlier_link`].
+    /// Only version 0.1.2 sets this field: a second reference with which the child counts.
     #[prost(message, optional, tag = "6")]
     pub earlier_link: Option<ChildRef>,
 }
@@ -56,7 +54,7 @@ pub struct Diagnosis {
     /// Whether a further child has given it a result.
     #[prost(bool, tag = "5")]
     pub has_completed_child: bool,
-    /// Why it cannot continue, or take a failure back.
+    /// Why it cannot continue, even if no child goes on.
     #[prost(enumeration = "SkipReason", optional, tag = "6")]
     pub refusal: Option<i32>,
     /// Whether the rule `once` forbids that it starts over.
@@ -71,6 +69,24 @@ pub struct Diagnosis {
     /// The steps that may have taken effect, and that run again if it starts over.
     #[prost(message, repeated, tag = "10")]
     pub earlier_steps: Vec<StepGroup>,
+    /// The steps that are the cause of `refusal`, or else of `refusal_with_children`.
+    #[prost(message, repeated, tag = "11")]
+    pub causes: Vec<StepGroup>,
+    /// Why it cannot continue if a child goes on, although `refusal` is unset.
+    #[prost(enumeration = "SkipReason", optional, tag = "12")]
+    pub refusal_with_children: Option<i32>,
+    /// Its own failed steps that do not run again, because it has begun `later_steps`.
+    #[prost(message, repeated, tag = "13")]
+    pub handled_failures: Vec<StepGroup>,
+    /// The steps that it has begun after the first step that the repair leaves behind.
+    #[prost(message, repeated, tag = "14")]
+    pub later_steps: Vec<StepGroup>,
+    /// The timers and events since its last steps began.
+    #[prost(message, repeated, tag = "15")]
+    pub arrivals: Vec<StepGroup>,
+    /// What happens to its external events if it starts over.
+    #[prost(message, repeated, tag = "16")]
+    pub events: Vec<StepGroup>,
 }
 
 /// A child, as its parent knows it.
@@ -91,9 +107,18 @@ pub struct DiagnosedChild {
     /// Whether a message to it may be on its way. Until it arrives, the child does not exist, or has another reference.
     #[prost(bool, tag = "5")]
     pub has_message: bool,
-    /// The reference that it holds instead, if its start for this attempt was refused.
+    /// Only version 0.1.2 sets this field.
     #[prost(message, optional, tag = "6")]
     pub earlier_link: Option<ChildRef>,
+    /// Whether the parent holds its failure until its compensation has finished. The step is still open.
+    #[prost(bool, tag = "7")]
+    pub is_held: bool,
+    /// Whether the parent has begun further steps since it started this child, so that it may have given the child up.
+    #[prost(bool, tag = "8")]
+    pub is_earlier: bool,
+    /// Whether a later child has the same name and input, but another id.
+    #[prost(bool, tag = "9")]
+    pub may_be_retried: bool,
 }
 
 /// The state of the step that has started a child.
@@ -102,11 +127,11 @@ pub struct DiagnosedChild {
 pub enum ChildState {
     /// It has no result.
     Open = 0,
-    /// It has failed, and the parent has begun nothing since.
+    /// It has failed, and is among the last steps of the parent.
     Failed = 1,
     /// It has failed, and the parent has gone on.
     Handled = 2,
-    /// It has failed, and the parent's code has tried again.
+    /// It has failed, and the parent's code has used its id again, or is about to.
     Retried = 3,
     /// The child has not started, because another orchestration had its id.
     Refused = 4,
@@ -135,7 +160,9 @@ impl GetDiagnosis {
         let has_stopped = has_had_last_turn(&record);
         if has_stopped || !read::children(view, &self.at, record.generation).is_empty() {
             let history = History::read(view, &self.at, &record);
-            self.examine(&history, &record, &mut found);
+            let repeats_failed = self.options.repeats_failed || rules.is_undoing(&record);
+            let options = RepairOptions { repeats_failed, ..self.options.clone() };
+            self.examine(&history, &record, options, &mut found);
             let receivers = receivers_of_messages(view, &history);
             for child in found.children.iter_mut().filter(|it| it.state() == ChildState::Open) {
                 child.has_message =
@@ -149,48 +176,92 @@ impl GetDiagnosis {
         Diagnosis { record: Some(Box::new(record)), ..found }
     }
 
-    fn examine(&self, history: &History, record: &InstanceRecord, found: &mut Diagnosis) {
-        let repeats_failed = self.options.repeats_failed || found.is_undoing_handler;
-        let options = RepairOptions { repeats_failed, ..self.options.clone() };
-        let rewrite = Rewrite::of_parent(history, record, &options, &|_| false);
-        found.refusal = rewrite.as_ref().err().map(|(reason, _)| (*reason).into());
-        let rewrite = rewrite.unwrap_or_default();
+    fn examine(
+        &self,
+        history: &History,
+        record: &InstanceRecord,
+        options: RepairOptions,
+        found: &mut Diagnosis,
+    ) {
+        let last = LastSteps::of(history);
+        let rewrite =
+            |is_planned| Rewrite::of_parent(history, record, &options, self.now, &|_| is_planned);
+        let own = rewrite(false).and_then(|own| check_use(history, &last, own));
+        let rewrite = match own {
+            Ok(own) => {
+                if options.has_repair_turn
+                    && let Err((reason, causes)) = rewrite(true)
+                {
+                    found.refusal_with_children = Some(reason.into());
+                    found.causes = groups(history, causes);
+                }
+                own
+            }
+            Err((reason, causes)) => {
+                found.refusal = Some(reason.into());
+                found.causes = groups(history, causes);
+                Rewrite::default()
+            }
+        };
 
-        let failed =
-            history.steps.iter().enumerate().filter(|(_, it)| is_final_failure(history, it));
-        let failed: BTreeSet<_> = failed.map(|(number, _)| number).collect();
-        let unhandled = unhandled_failures(history, record, &rewrite, &failed);
-        found.has_handled_failure = failed != unhandled;
-        // An error of the code's own after a compensation looks like a bug, and a rewind accepts it.
-        if found.refusal.is_none()
-            && record.is_terminal()
-            && unhandled.is_empty()
-            && !failed.is_empty()
-            && !has_misfit_code(history)
-        {
-            found.refusal = Some(SkipReason::NewSteps.into());
-        }
-        found.children = children(history, &unhandled);
+        let may_repeat = match record.is_terminal() {
+            _ if options.has_repair_turn => last.steps.clone(),
+            true => rewrite.effects.iter().map(|(number, _)| *number).collect(),
+            false => take_back::unhandled_failures(history),
+        };
+        let retried = rewrite.steps_with(StepEffect::BeginsNextAttempt);
+        let handled = last
+            .failed
+            .values()
+            .copied()
+            .filter(|it| !may_repeat.contains(it) && !retried.contains(it));
+        let handled: Vec<_> = handled.collect();
+        found.has_handled_failure = !handled.is_empty();
+        found.handled_failures = groups(
+            history,
+            handled.iter().copied().filter(|it| history.steps[*it].child.is_none()),
+        );
+        found.later_steps = groups(history, later_steps(history, &last, &handled));
+        found.children = children(history, &may_repeat, &retried, options.has_repair_turn);
         found.has_completed_child = history.steps.iter().any(|step| {
             step.kind == StepKind::Child && step.last.is_some() && history.failure(step).is_none()
         });
-        if !has_had_last_turn(record) {
-            return;
+        found.arrivals =
+            groups(history, rewrite.turn.iter().flat_map(|it| it.arrivals.iter().copied()));
+        if has_had_last_turn(record) {
+            found.earlier_steps = earlier_steps(history, found.is_undoing_handler);
+            found.events = events_at_start_over(history, record, &options);
+            found.steps = self.effects(history, record, options, &rewrite);
         }
-        let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
-        let overdue = query.overdue_timers(history, record, &rewrite);
-        let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
-        let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
-        found.steps = merge(own.copied().chain(overdue).map(|it| group(history, it)));
-        // The failed step of a handler should run again. That of an order may have paid.
-        let counts = |step: &Step| match found.is_undoing_handler {
-            true => history.failure(step).is_none(),
-            false => !step.is_retried,
+    }
+
+    fn effects(
+        &self,
+        history: &History,
+        record: &InstanceRecord,
+        options: RepairOptions,
+        rewrite: &Rewrite,
+    ) -> Vec<StepGroup> {
+        // Version 0.1.2 would misread the newer effects.
+        let knows_effects = options.has_repair_turn;
+        let is_unknown = |number: usize| {
+            let mut attempts = std::iter::successors(Some(number), |it| history.steps[*it].retries);
+            knows_effects && attempts.any(|it| history.has_unknown_outcome(&history.steps[it]))
         };
-        let steps = history.steps.iter().enumerate();
-        let earlier = steps.filter(|(_, step)| step.kind.has_side_effects() && counts(step));
-        found.earlier_steps =
-            merge(earlier.map(|(it, _)| group(history, (it, StepEffect::RunsAgain))));
+        let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
+        let own = own.map(|&(number, effect)| match effect {
+            StepEffect::Repeats if is_unknown(number) => (number, StepEffect::RepeatsUnknown),
+            _ => (number, effect),
+        });
+        let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
+        let overdue = query
+            .overdue_timers(history, record, rewrite)
+            .filter(|it| history.is_unanswered(&history.steps[*it]));
+        let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
+        let kept =
+            events(history).filter(|(_, step)| knows_effects && step.first >= history.stored);
+        let kept = kept.map(|(number, _)| (number, StepEffect::Arrives));
+        merge(own.chain(overdue).chain(kept).map(|it| group(history, it)))
     }
 }
 
@@ -199,61 +270,100 @@ fn has_had_last_turn(record: &InstanceRecord) -> bool {
     record.phase() > Phase::Completed || record.phase().is_being_undone()
 }
 
-fn is_final_failure(history: &History, step: &Step) -> bool {
-    !step.is_retried && history.failure(step).is_some()
+/// Refuses a repair that cannot help: the orchestration has failed with the error of a step, and no step can run again.
+fn check_use(
+    history: &History,
+    last: &LastSteps<'_>,
+    rewrite: Rewrite,
+) -> Result<Rewrite, Refusal> {
+    let awaits_child = rewrite.children.iter().any(|(number, _)| last.steps.contains(number));
+    let has_step_error = history.error().is_some_and(|error| {
+        is_step_error(error) || names_failed_step(error) || quotes_a_step(error, history)
+    });
+    if !has_step_error || awaits_child || !rewrite.effects.is_empty() || last.failed.is_empty() {
+        return Ok(rewrite);
+    }
+    let failed: Vec<_> = last.failed.values().copied().collect();
+    Err((SkipReason::NewSteps, later_steps(history, last, &failed)))
 }
 
-/// Returns those of the steps `failed` to which the orchestrator has not reacted with a new step.
-fn unhandled_failures(
+/// Returns the steps after the first of the `failed` ones, or of the children without a result.
+fn later_steps(history: &History, last: &LastSteps<'_>, failed: &[usize]) -> Vec<usize> {
+    let open = history.steps.iter().filter(|it| it.child.is_some() && it.last.is_none());
+    let turns = failed.iter().map(|it| &history.steps[*it]).chain(open).map(|it| it.turn);
+    turns.min().map_or_else(Vec::new, |turn| last.steps_after(turn).collect())
+}
+
+/// The failed step of a handler should run again. That of an order may have paid.
+fn earlier_steps(history: &History, is_handler: bool) -> Vec<StepGroup> {
+    let counts = |step: &Step| match is_handler {
+        true => history.failure(step).is_none(),
+        false => !step.is_retried,
+    };
+    let steps = history.steps.iter().enumerate();
+    groups(
+        history,
+        steps.filter(|(_, it)| it.kind.has_side_effects() && counts(it)).map(|(number, _)| number),
+    )
+}
+
+fn events_at_start_over(
     history: &History,
     record: &InstanceRecord,
-    rewrite: &Rewrite,
-    failed: &BTreeSet<usize>,
-) -> BTreeSet<usize> {
-    if record.is_terminal() {
-        return &rewrite.steps_with(StepEffect::Repeats)
-            | &rewrite.steps_with(StepEffect::StaysFailed);
-    }
-    let last_reaction = Some(last_reaction(history));
-    failed.iter().copied().filter(|it| history.steps[*it].last > last_reaction).collect()
+    options: &RepairOptions,
+) -> Vec<StepGroup> {
+    let first_unseen = history.stored + record.events_seen_by_handler();
+    let effect = |step: &Step| match options.has_repair_turn && step.first >= first_unseen {
+        true => StepEffect::Arrives,
+        false => StepEffect::Dropped,
+    };
+    merge(events(history).map(|(number, step)| group(history, (number, effect(step)))))
 }
 
-/// Whether the orchestration has failed because the worker's code did not fit its history.
-fn has_misfit_code(history: &History) -> bool {
-    match history.event(history.stored.saturating_sub(1)) {
-        Some(EventType::ExecutionCompleted(end)) => {
-            end.failure_details.as_ref().is_some_and(is_nondeterminism)
-        }
-        _ => false,
-    }
+fn events(history: &History) -> impl Iterator<Item = (usize, &Step)> {
+    history.steps.iter().enumerate().filter(|(_, step)| step.kind == StepKind::EventReceived)
 }
 
-/// The last attempt for a child stands for the earlier ones whose place it would take.
-fn children(history: &History, unhandled: &BTreeSet<usize>) -> Vec<DiagnosedChild> {
-    let (mut children, mut represented) = (Vec::new(), BTreeSet::new());
-    for (number, step) in history.steps.iter().enumerate().rev() {
-        let Some((item, child)) = &step.child else { continue };
-        let earlier = history.earlier_attempt(step);
-        if !represented.insert(earlier.map_or(number, |(attempt, _)| attempt)) {
-            continue;
-        }
+/// The effect of these groups has no meaning.
+fn groups(history: &History, steps: impl IntoIterator<Item = usize>) -> Vec<StepGroup> {
+    merge(steps.into_iter().map(|number| group(history, (number, StepEffect::RunsAgain))))
+}
+
+/// `retried` are the steps whose retry policy will make a further attempt.
+fn children(
+    history: &History,
+    may_repeat: &BTreeSet<usize>,
+    retried: &BTreeSet<usize>,
+    has_repair_turn: bool,
+) -> Vec<DiagnosedChild> {
+    let steps = history.steps.iter().enumerate();
+    let children: Vec<_> =
+        steps.filter_map(|(number, step)| Some((number, step, step.child.as_ref()?))).collect();
+    let last_uses: BTreeMap<_, _> =
+        children.iter().map(|(number, _, (_, child))| (&child.instance, *number)).collect();
+    let describe = |&(number, step, (item, child)): &(usize, &Step, &(ActionKey, ChildRecord))| {
         let state = match step.last {
             None => ChildState::Open,
-            Some(_) if history.failure(step).is_none() => continue,
-            Some(_) if step.is_retried => ChildState::Retried,
-            Some(_) if history.is_refused_start(step) && earlier.is_none() => ChildState::Refused,
-            Some(_) if unhandled.contains(&number) => ChildState::Failed,
+            Some(_) if history.failure(step).is_none() => return None,
+            Some(_) if last_uses[&child.instance] > number || retried.contains(&number) => {
+                ChildState::Retried
+            }
+            Some(_) if history.is_refused_start(step) => ChildState::Refused,
+            Some(_) if may_repeat.contains(&number) => ChildState::Failed,
             Some(_) => ChildState::Handled,
         };
-        children.push(DiagnosedChild {
+        Some(DiagnosedChild {
             instance: child.instance.clone(),
             number: item.number,
             link: child.link(item),
-            earlier_link: earlier.map(|(_, link)| link),
             state: state.into(),
-            has_message: false,
-        });
-    }
-    children.reverse();
-    children
+            is_held: child.held_failure.is_some(),
+            is_earlier: state == ChildState::Open
+                && has_repair_turn
+                && !may_repeat.contains(&number),
+            may_be_retried: state == ChildState::Handled && step.is_retried,
+            ..Default::default()
+        })
+    };
+    children.iter().filter_map(describe).collect()
 }

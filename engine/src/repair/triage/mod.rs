@@ -6,20 +6,24 @@
 //! - [`diagnosis`] reads one member of the family;
 //! - this file collects the members, which can be in different partitions;
 //! - [`undoing`] says how far each is undone;
-//! - [`table`] decides about each, and [`outcome`] has the types of its result.
+//! - [`walk`] visits them, [`stopped`] has the table for one that has stopped, and [`handlers`] decides about a failed handler;
+//! - [`outcome`] has the types of the result.
 
 mod diagnosis;
+mod handlers;
 mod outcome;
-mod table;
+mod stopped;
 mod undoing;
+mod walk;
 
 pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
 pub use self::outcome::{FamilyPlan, Problem, Treatment, Verdict};
 
 use crate::command::RepairOptions;
 use crate::read::ListFilter;
-use crate::state::message::{ChildRef, ParentRef};
-use crate::state::{InstanceKey, InstanceRecord, Phase};
+use crate::repair::StepEffect;
+use crate::state::message::ParentRef;
+use crate::state::{InstanceKey, InstanceRecord, Phase, SkipReason};
 
 /// A plan nests one message for each level, and a decoder refuses more than 100.
 const LEVELS_MAX: usize = 40;
@@ -65,7 +69,6 @@ pub struct Family {
 struct Member {
     id: String,
     parent: Option<ParentRef>,
-    earlier_link: Option<ChildRef>,
     level: usize,
     /// Whether the operator has chosen it, or one of its ancestors.
     is_chosen: bool,
@@ -79,6 +82,18 @@ struct Member {
 impl Member {
     fn record(&self) -> Option<&InstanceRecord> {
         self.found.record.as_deref()
+    }
+
+    /// Why it cannot continue, or take failures back.
+    fn refusal(&self, with_children: bool) -> Option<SkipReason> {
+        let of_children = self.found.refusal_with_children.filter(|_| with_children);
+        let reason = self.found.refusal.or(of_children)?;
+        Some(SkipReason::try_from(reason).unwrap_or(SkipReason::NeedsPerson))
+    }
+
+    /// Whether one of its own steps has one of these effects, if it continues.
+    fn has_effect(&self, effects: &[StepEffect]) -> bool {
+        self.found.steps.iter().any(|it| effects.contains(&it.effect()))
     }
 }
 
@@ -98,7 +113,7 @@ impl Family {
             options: options.clone(),
             now,
             filter: filter.clone(),
-            earlier_link: member.earlier_link,
+            earlier_link: None,
         };
         self.members[self.answered..].iter().map(query).collect()
     }
@@ -127,15 +142,8 @@ impl Family {
             self.is_truncated |= is_wanted && !fits;
             children.push((is_wanted && fits).then(|| {
                 let parent = Some(ParentRef { instance: id.clone(), link: child.link });
-                let (id, earlier_link) = (child.instance.clone(), child.earlier_link);
-                self.push(Member {
-                    id,
-                    parent,
-                    earlier_link,
-                    level,
-                    is_chosen,
-                    ..Default::default()
-                })
+                let id = child.instance.clone();
+                self.push(Member { id, parent, level, is_chosen, ..Default::default() })
             }));
         }
         let handler = record.and_then(InstanceRecord::due_handler).cloned();
@@ -158,6 +166,6 @@ impl Family {
 
     /// Decides about all members.
     pub fn plan(&self) -> FamilyPlan {
-        FamilyPlan { is_truncated: self.is_truncated, ..table::decide(self) }
+        FamilyPlan { is_truncated: self.is_truncated, ..walk::decide(self) }
     }
 }

@@ -14,12 +14,18 @@ pub struct FamilyPlan {
     pub commands: Vec<RepairFamily>,
     /// What happens to each chosen orchestration that has not completed, and to the ancestors that go on.
     pub verdicts: Vec<Verdict>,
-    /// The effects on the own steps of the orchestrations and handlers that continue.
+    /// The effects on the own steps and events of the orchestrations and handlers that go on.
     pub steps: Vec<StepGroup>,
     /// The steps that have run before, of the orchestrations that start over now or after their undoing.
     pub undone_steps: Vec<StepGroup>,
     /// The same for the handlers that start from their beginning. Nothing has undone these steps.
     pub handler_steps: Vec<StepGroup>,
+    /// The timers and events that have arrived beside steps that run again.
+    pub arrivals: Vec<StepGroup>,
+    /// The failed steps that stay behind in the orchestrations that continue.
+    pub handled_failures: Vec<StepGroup>,
+    /// The orchestrations that continue, although no step runs again.
+    pub without_steps: Vec<String>,
     /// Number of the parents that go on, but keep the failure of a child.
     pub parents_with_failure: u32,
     /// The matches of a job's filter, each with the reason if nothing happens for it.
@@ -30,18 +36,26 @@ pub struct FamilyPlan {
 
 impl FamilyPlan {
     /// Adds the plan of another family, for the dry run of a job. Leaves its commands out.
-    pub fn include(&mut self, other: FamilyPlan) {
-        self.verdicts.extend(other.verdicts);
+    pub fn include(&mut self, mut other: FamilyPlan) {
+        self.verdicts.append(&mut other.verdicts);
+        self.matches.append(&mut other.matches);
+        self.is_truncated |= other.is_truncated;
+        self.include_effects(other);
+    }
+
+    /// Adds what another plan says about steps and events.
+    pub(super) fn include_effects(&mut self, other: FamilyPlan) {
         for (own, other) in [
             (&mut self.steps, other.steps),
             (&mut self.undone_steps, other.undone_steps),
             (&mut self.handler_steps, other.handler_steps),
+            (&mut self.arrivals, other.arrivals),
+            (&mut self.handled_failures, other.handled_failures),
         ] {
             *own = merge(std::mem::take(own).into_iter().chain(other));
         }
         self.parents_with_failure += other.parents_with_failure;
-        self.matches.extend(other.matches);
-        self.is_truncated |= other.is_truncated;
+        self.without_steps.extend(other.without_steps);
     }
 
     /// Number of the orchestrations that the commands change. A handler counts for its instance.
@@ -62,6 +76,10 @@ pub struct Verdict {
     pub goes_on_later: bool,
     /// Index of the command that makes the change.
     pub command: Option<usize>,
+    /// If it needs a person: the steps, timers or events that are the cause. They can be those of its parent.
+    pub causes: Vec<StepGroup>,
+    /// Whether its own history is the cause, and has no child. Only then may the advice be a reset.
+    pub may_be_reset: bool,
 }
 
 impl Verdict {
@@ -104,20 +122,36 @@ pub enum Problem {
     FailedAgain,
     /// An earlier pass of the same repair has run its handler.
     HandlerFailedAgain,
-    /// Its code has begun new steps after a failure.
+    /// The same, before the handler's first step.
+    HandlerFailedBeforeStep,
+    /// It has failed with the error of a step, after which its code has begun new ones.
     Compensated,
+    /// See [`SkipReason::EarlierOpenStep`].
+    EarlierOpenStep,
+    /// See [`SkipReason::TimedOut`]. Like the next two, this can also hold for its running parent.
+    TimedOut,
+    /// See [`SkipReason::MixedSteps`].
+    MixedSteps,
+    /// See [`SkipReason::MayHaveEnded`].
+    MayHaveEnded,
+    /// See [`SkipReason::EventsDropped`].
+    EventsDropped,
     /// It has failed inside a critical section.
     LocksLost,
     /// A rewind is refused for a rare reason.
     RewindRefused,
     /// A person has settled its undoing.
     Waived,
+    /// The same, and the handler had begun no step.
+    WaivedBeforeStep,
     /// A handler that is not marked as undoing has begun a step.
     OtherHandler,
     /// Somebody has terminated its handler.
     HandlerTerminated,
     /// Its undoing is due, but the handler no longer exists.
     HandlerLost,
+    /// Its handler would have to start over, which would repeat a completed child.
+    HandlerHasCompletedChild,
     /// It is a handler whose instance may have run again.
     OutdatedHandler,
     /// Starting over would repeat a completed descendant.
@@ -134,9 +168,11 @@ pub enum Problem {
     Missing,
     /// It has not started, because its id was in use.
     IdInUse,
-    /// Its parent has begun a step since the failure, or has got a timer or an event.
+    /// Its parent has begun a step or a timer since it started this child.
     ParentWentOn,
-    /// Its running parent has an open activity, entity call or lock.
+    /// Its parent has since started a child with the same name and input, but another id.
+    MayBeRetried,
+    /// Its running parent has an open activity, entity call or lock, or is suspended or held.
     ParentIsBusy,
     /// Its parent has completed.
     ParentCompleted,
@@ -144,4 +180,21 @@ pub enum Problem {
     ParentStays,
     /// Its parent was purged, or no longer knows it.
     ParentGone,
+}
+
+impl Problem {
+    /// The problem of an orchestration that cannot continue for this reason.
+    pub(super) fn of(refusal: SkipReason) -> Problem {
+        match refusal {
+            SkipReason::NewSteps => Problem::Compensated,
+            SkipReason::EarlierOpenStep => Problem::EarlierOpenStep,
+            SkipReason::TimedOut => Problem::TimedOut,
+            SkipReason::MixedSteps => Problem::MixedSteps,
+            SkipReason::MayHaveEnded => Problem::MayHaveEnded,
+            SkipReason::EventsDropped => Problem::EventsDropped,
+            SkipReason::LocksLost => Problem::LocksLost,
+            SkipReason::Waived => Problem::Waived,
+            _ => Problem::RewindRefused,
+        }
+    }
 }

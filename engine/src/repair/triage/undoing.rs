@@ -25,22 +25,26 @@ pub(super) enum Readiness {
     AfterHandlers,
 }
 
-/// Whether a person, a program or a deadline has ended an orchestration, and not a failure.
-pub(super) fn is_stopped_on_purpose(record: &InstanceRecord) -> bool {
-    match record.requested_cancel() {
-        Some(cancel) => !cancel.request.follows_failure,
-        None => record.phase() == Phase::Terminated || record.is_being_terminated(),
-    }
-}
-
 impl Family {
     pub(super) fn undoing_of(&self, member: &Member, record: &InstanceRecord) -> Undoing<'_> {
         let Some(handler) = &record.handler else { return Undoing::Untouched };
         let is_complete = record.has_completed_undoing();
-        match member.handler.map(|it| &self.members[it]) {
+        let due = member.handler.map(|it| &self.members[it]);
+        let has_begun_step = handler.has_begun_step
+            || due.and_then(Member::record).is_some_and(|it| it.has_begun_step);
+        // A rewind could continue it.
+        let is_untouched =
+            !has_begun_step && record.phase() == Phase::Failed && !record.is_stopped_on_purpose();
+        match due {
             _ if handler.is_running() => Undoing::Running,
+            _ if handler.is_waived && is_untouched => Undoing::Unclear(Problem::WaivedBeforeStep),
             _ if handler.is_waived => Undoing::Unclear(Problem::Waived),
-            Some(due) => self.state_of_handler(due),
+            Some(due) => match self.state_of_handler(due) {
+                Undoing::Unclear(Problem::HandlerFailedAgain) if is_untouched => {
+                    Undoing::Unclear(Problem::HandlerFailedBeforeStep)
+                }
+                state => state,
+            },
             // A cancelled orchestration cannot continue, so it counts as undone even if there was nothing to undo.
             None if is_complete && (handler.has_begun_step || record.phase() != Phase::Failed) => {
                 Undoing::Complete
@@ -55,6 +59,9 @@ impl Family {
         match record.phase() {
             // Its instance has yet to hear of the waiver.
             _ if record.is_waived => Undoing::Running,
+            Phase::Failed if record.late_stop.is_some() => {
+                Undoing::Unclear(Problem::HandlerTerminated)
+            }
             Phase::Failed if self.is_repaired(record) => {
                 Undoing::Unclear(Problem::HandlerFailedAgain)
             }
@@ -69,6 +76,15 @@ impl Family {
         children.any(|child| {
             child.record().is_some_and(|it| !it.is_terminal()) || self.has_running_descendant(child)
         })
+    }
+
+    pub(super) fn has_completed_descendant(&self, member: &Member) -> bool {
+        let mut children = member.children.iter().flatten().map(|it| &self.members[*it]);
+        member.found.has_completed_child
+            || children.any(|child| {
+                child.record().is_some_and(|it| it.phase() == Phase::Completed)
+                    || self.has_completed_descendant(child)
+            })
     }
 
     /// A new first turn starts all children anew, and so replaces them.
@@ -89,7 +105,7 @@ impl Family {
             };
             match (record.phase(), self.undoing_of(child, record)) {
                 (Phase::Completed, _) => return Err(Problem::CompletedChild),
-                _ if is_stopped_on_purpose(record) => return Err(Problem::UnsafeChild),
+                _ if record.is_stopped_on_purpose() => return Err(Problem::UnsafeChild),
                 (Phase::Active, _) => return Err(Problem::RunningChild),
                 (_, Undoing::Unclear(problem)) if problem != Problem::OtherHandler => {
                     return Err(Problem::UnsafeChild);

@@ -13,10 +13,10 @@ use utoipa::ToSchema;
 
 use crate::api::model::{ServerRetries, StepAction, Time, excerpt};
 use crate::dispatch::reporting::unknown_names::is_refusal;
-use crate::engine::EventExtension;
 use crate::engine::command::TaskId;
 use crate::engine::read::{RetriedActivity, UnawaitedActivity};
 use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
+use crate::engine::{EarlyEnd, EventExtension};
 
 /// The event id of a step that is not in the history.
 const NO_EVENT: i32 = -1;
@@ -122,6 +122,9 @@ pub(crate) struct Step {
     /// For an ended activity that the server has retried: the number of its attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) attempts: Option<u32>,
+    /// For a failed step: why it has got no further attempt, although a rule or a repair would have given it one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retries_ended: Option<String>,
     /// For an open activity that the server retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) server_retries: Option<Box<ServerRetries>>,
@@ -170,6 +173,7 @@ impl Step {
             unawaited_key: None,
             error_type: None,
             attempts: None,
+            retries_ended: None,
             server_retries: None,
             is_refused: false,
             is_unfollowed_event: kind == StepKind::EventReceived,
@@ -259,6 +263,9 @@ impl HistorySummary {
                 self.steps[number].started_at = Some(time);
             }
             Some(StepChange::Answers(number) | StepChange::Unlocks(number)) => {
+                let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
+                let early_end = EarlyEnd::try_from(extension.early_end).ok();
+                self.steps[number].retries_ended = early_end.map(|it| self.early_end_text(it));
                 let (step, outline) = (&mut self.steps[number], &mut self.outlines[number]);
                 outline.result = Some((self.turn, index as usize));
                 outline.has_failed = failure.is_some();
@@ -270,7 +277,6 @@ impl HistorySummary {
                 step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
                 (step.ended_at, step.output_bytes) = (Some(time), bytes);
                 step.last_event = Some(index);
-                let extension = EventExtension::decode(&encoded[..]).unwrap_or_default();
                 step.attempts = Some(extension.attempts).filter(|count| *count > 0);
                 if let Some(micros) = extension.run_micros {
                     let started = Time(time.0.saturating_sub_unsigned(micros.saturating_mul(1000)));
@@ -289,6 +295,25 @@ impl HistorySummary {
                 self.end(time);
             }
             _ => {}
+        }
+    }
+
+    fn early_end_text(&self, cause: EarlyEnd) -> String {
+        let fired =
+            self.steps.iter().zip(&self.outlines).filter(|(it, _)| it.kind == StepKind::Timer);
+        let timer = fired.filter(|(_, it)| it.result.is_some()).max_by_key(|(_, it)| it.result);
+        match (cause, timer) {
+            (EarlyEnd::Timer, Some((timer, _))) => {
+                format!("no further attempt, because the timer of step {} has fired", timer.number)
+            }
+            (EarlyEnd::Timer, None) => "no further attempt, because a timer has fired".to_owned(),
+            (EarlyEnd::Termination, _) => {
+                "no further attempt, because of the termination".to_owned()
+            }
+            (EarlyEnd::Repair, _) => {
+                "no further attempt, because the code has not waited for it after the repair"
+                    .to_owned()
+            }
         }
     }
 

@@ -6,8 +6,8 @@ use tonic::Status;
 use super::fields::{choice, json, optional, required};
 use super::{Form, family, milliseconds, refusal, repair};
 use crate::api::actions::{
-    Action, ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ResetOptions, RestartOptions,
-    ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
+    Action, ActionRequest, CancelOptions, LATE_STOP_NOTE, PurgeOptions, RaiseOptions, ResetOptions,
+    RestartOptions, ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
 };
 use crate::api::model::{HubView, RepairOptions, SkipReason};
 use crate::http::dashboard::page::Page;
@@ -139,7 +139,9 @@ pub(super) async fn form(
         }
         _ => {}
     }
-    if matches!(action, Action::Cancel | Action::Terminate) {
+    if hub.api.takes_late_stop(hub.id, id, action).await? {
+        notes.push(LATE_STOP_NOTE.to_owned());
+    } else if matches!(action, Action::Cancel | Action::Terminate) {
         handlers.extend(hub.coming_handler(id, action).await?);
         if action == Action::Terminate && handlers.is_empty() {
             notes.push("this termination starts no handler for the instance".to_owned());

@@ -64,8 +64,8 @@ pub(super) fn repeats(report: &RepairReport) -> Markup {
 
 /// The table, the warnings, and the options that would change them. Each option opens a new preview.
 pub(super) fn plan(page: &Page, values: &Parameters, report: &RepairReport) -> Markup {
-    let names_option =
-        |name: &str| report.warnings.iter().any(|it| it.contains(&format!("--{name}")));
+    let texts = || report.warnings.iter().chain(report.groups.iter().map(|it| &it.text));
+    let names_option = |name: &str| texts().any(|it| it.contains(&format!("--{name}")));
     let can_start_over = report.has(Treatment::IsUndone) || report.has(Treatment::HandlerRunsAgain);
     let offers = [
         ("start-over", can_start_over, "Let undone instances start over…"),
@@ -76,6 +76,7 @@ pub(super) fn plan(page: &Page, values: &Parameters, report: &RepairReport) -> M
     let offers: Vec<_> = offers.collect();
     html! {
         (table(page, report))
+        @for note in report.notes() { p { (note) } }
         (warnings(&report.warnings))
         @if !offers.is_empty() {
             p.actions { @for (field, _, label) in offers { (form_button(&page.here().with(field, "yes"), label)) } }

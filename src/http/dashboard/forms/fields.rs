@@ -15,6 +15,7 @@ use crate::api::model::{
 };
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
+use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
 use crate::input::time::TimeReader;
 
@@ -105,7 +106,10 @@ pub(super) async fn form(
         Change::Waive(it) => {
             let text = "Says that a person has settled what this handler has left undone. Its instance can then be restarted \
                         or reset, and no repair runs the handler again. You cannot undo this.";
-            Form { is_destructive: true, ..new("Waive", &it.id, effect(text)) }
+            let hub = hub().await?;
+            let warning = Vec::from_iter(hub.api.waiver_warning(&hub, &it.id).await?);
+            let body = html! { (effect(text)) (warnings(&warning)) };
+            Form { is_destructive: true, ..new("Waive", &it.id, body) }
         }
         Change::Resend(it) => {
             let text = "Each activity with this name that waits for its next attempt runs now. Limits still apply.";

@@ -54,7 +54,12 @@ pub(super) async fn form(
                     tr {
                         td { (status_badge(status)) }
                         td.number { (at_least) (number(found.matches.of(status))) }
-                        td { @if action.applies_to(status) { (action.info().label) } @else if drops_work(status) { "Drop what still runs" } @else { span.muted { "Skip" } } }
+                        td {
+                            @if action.applies_to(status) { (action.info().label) }
+                            @else if found.stores_late_stops && status == InstanceStatus::Failed { "Keep repairs from continuing them" }
+                            @else if drops_work(status) { "Drop what still runs" }
+                            @else { span.muted { "Skip" } }
+                        }
                     }
                 }
             }))

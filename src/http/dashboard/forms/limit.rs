@@ -11,6 +11,7 @@ use crate::api::limit_options::{LIMIT_OPTIONS, OFF};
 use crate::api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
 use crate::http::dashboard::pages::limits::describe;
 use crate::http::dashboard::parts::text::{count, name};
+use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
 
 /// Returns the change of the form `limit-{verb}`.
@@ -124,7 +125,11 @@ pub(super) async fn form(
             html! { p { "Lets " (waiting) " start. Afterwards: " (describe(&limit)) "." } },
         ),
         (LimitChange::Lift, Some(_)) => {
-            ("Lift", html! { p { "Removes the limit, and lets " (waiting) " start at once." } })
+            let notes = warnings(&hub.preview_lift(target).await?);
+            (
+                "Lift",
+                html! { p { "Removes the limit, and lets " (waiting) " start at once." } (notes) },
+            )
         }
         (_, None) => {
             return Err(Status::not_found(format!(

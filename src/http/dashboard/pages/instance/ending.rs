@@ -12,6 +12,7 @@ pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
         @if let Some(time) = ending.cancelled_at {
             p { "The cancel began " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
         }
+        @if let Some(text) = ending.late_stop_text() { p { "It was " (text) "." } }
         @if let Some(time) = ending.deadline_at { p { "Its deadline is " (exact_time(time)) "." } }
         @if let (Some(id), Some(status)) = (&ending.handler_instance_id, ending.handler_status) {
             p { "Handler: " (instance_link(&page.links, id)) " " (status_badge(status)) }

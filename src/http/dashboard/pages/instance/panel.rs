@@ -75,6 +75,7 @@ pub(super) async fn of_step(page: &Page, hub: &HubView) -> Result<Markup, Status
             dt { "State" } dd { (state_name(&step)) " " (repairs::interventions(&step)) }
             @if let Some(attempts) = step.attempts { dt { "Attempts" } dd { (attempts) } }
             @if let Some(retries) = &step.server_retries { dt { "Retries" } dd { "It " (retry_text(page, retries)) } }
+            @if let Some(text) = &step.retries_ended { dt { "Retries" } dd { "It has got " (text) "." } }
             @if let Some(worker) = &step.worker {
                 dt { "Worker" }
                 dd { (name(&worker_label)) @if worker_label != *worker { " " small.id { (name(worker)) } } }

@@ -66,8 +66,11 @@ pub(super) fn show(page: &Page, instance: &Instance, children: &Children) -> Mar
 
 fn buttons(page: &Page, instance: &Instance, children: &Children) -> Markup {
     let (links, id) = (&page.links, &instance.instance_id);
+    // A failed instance stores a termination, so that no repair continues it.
+    let takes_late_stop = instance.status == InstanceStatus::Failed
+        && instance.ending.as_ref().is_none_or(|it| it.late_stop.is_none() && it.cause.is_none());
     let is_offered = |action: Action| {
-        action.applies_to(instance.status)
+        (action.applies_to(instance.status) || (action == Action::Terminate && takes_late_stop))
             && !page.query.has("execution")
             && page.may(action.info().call)
     };

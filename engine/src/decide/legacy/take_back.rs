@@ -1,17 +1,16 @@
-//! A parent takes back the failures of the children that a plan names, and keeps all others.
+//! The repair of a family without [`RepairOptions::has_repair_turn`]. A parent takes back the failures of the children that a plan
+//! names, and keeps all others. During an upgrade, the diagnosis follows these rules too.
 
-use super::rewind::rewind;
-use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind};
+use std::collections::BTreeSet;
+
 use crate::command::RepairOptions;
+use crate::repair::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, rewind};
 use crate::state::message::ChildRef;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
-/// The error types with which the engine refuses the start of a child, because its id is in use.
-const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce"];
-
 /// Like a rewind, but the failures of children are taken back even if the parent has ended with an error of its own, such as
 /// "71 of 200 failed". A child that is in no plan gives its failure again.
-pub(super) fn after_failure(
+pub(crate) fn after_failure(
     history: &History,
     record: &InstanceRecord,
     options: &RepairOptions,
@@ -44,7 +43,7 @@ pub(super) fn after_failure(
 /// without them.
 ///
 /// The repair begins a new generation, which the result of an open activity or entity call would not reach.
-pub(super) fn while_running(
+pub(crate) fn while_running(
     history: &History,
     record: &InstanceRecord,
     is_planned: &dyn Fn(u64) -> bool,
@@ -53,7 +52,7 @@ pub(super) fn while_running(
     if record.phase() != Phase::Active || record.rewinding {
         return Err((SkipReason::WrongStatus, Vec::new()));
     }
-    if let Some(open) = history.steps.iter().position(is_open_work) {
+    if let Some(open) = history.steps.iter().position(Step::is_open_work) {
         return Err((SkipReason::OpenStep, vec![open]));
     }
     let mut rewrite = Rewrite { end: history.stored, only_waits: true, ..Default::default() };
@@ -84,7 +83,7 @@ pub(super) fn while_running(
 ///
 /// That is each new step, but not the retry of a sibling. A timer or an event counts too: it has lost a race against the failure,
 /// and would now win it.
-pub(super) fn last_reaction(history: &History) -> usize {
+fn last_reaction(history: &History) -> usize {
     let reaction = |step: &Step| match step.kind {
         _ if step.retries.is_some() || step.is_retry_timer => None,
         StepKind::EventReceived => Some(step.first).filter(|event| *event < history.stored),
@@ -94,29 +93,23 @@ pub(super) fn last_reaction(history: &History) -> usize {
     history.steps.iter().filter_map(reaction).max().unwrap_or(0)
 }
 
-impl History {
-    pub(super) fn is_refused_start(&self, step: &Step) -> bool {
-        self.failure(step).flatten().is_some_and(|it| REFUSED_STARTS.contains(&&*it.error_type))
-    }
-
-    /// While the undoing of a child is due, the retries of its parent are refused, and the child keeps the reference of its own
-    /// attempt. Returns that attempt and its reference, for a step that was refused, or whose refusal may not have arrived.
-    pub(crate) fn earlier_attempt(&self, step: &Step) -> Option<(usize, ChildRef)> {
-        let (_, child) = step.child.as_ref()?;
-        if step.last.is_some() && !self.is_refused_start(step) {
-            return None;
-        }
-        let mut attempts = std::iter::successors(step.retries, |it| self.steps[*it].retries);
-        let started = attempts.find(|it| !self.is_refused_start(&self.steps[*it]))?;
-        let (item, earlier) = self.steps[started].child.as_ref()?;
-        (earlier.instance == child.instance).then(|| (started, earlier.link(item)))
-    }
+/// Returns the failed steps that a running parent can take back.
+pub(crate) fn unhandled_failures(history: &History) -> BTreeSet<usize> {
+    let last_reaction = Some(last_reaction(history));
+    let steps = history.steps.iter().enumerate();
+    let failed = steps.filter(|(_, it)| !it.is_retried && history.failure(it).is_some());
+    failed.filter(|(_, it)| it.last > last_reaction).map(|(number, _)| number).collect()
 }
 
-fn is_open_work(step: &Step) -> bool {
-    match step.kind {
-        StepKind::Activity | StepKind::EntityCall => step.last.is_none(),
-        StepKind::Lock => step.unlock.is_none(),
-        _ => false,
+/// While the compensation of a child is unfinished, the retries of its parent are refused, and the child keeps the reference of its
+/// own attempt. Returns that attempt and its reference, for a step that was refused, or whose refusal may not have arrived.
+pub(crate) fn earlier_attempt(history: &History, step: &Step) -> Option<(usize, ChildRef)> {
+    let (_, child) = step.child.as_ref()?;
+    if step.last.is_some() && !history.is_refused_start(step) {
+        return None;
     }
+    let mut attempts = std::iter::successors(step.retries, |it| history.steps[*it].retries);
+    let started = attempts.find(|it| !history.is_refused_start(&history.steps[*it]))?;
+    let (item, earlier) = history.steps[started].child.as_ref()?;
+    (earlier.instance == child.instance).then(|| (started, earlier.link(item)))
 }

@@ -1,26 +1,16 @@
-//! Decides about each member of a family. For one that has stopped, the first matching row counts:
-//!
-//! | The orchestration | What happens |
-//! | --- | --- |
-//! | has an undoing that is due | its handler runs again |
-//! | was cancelled or terminated | it stays |
-//! | was undone | it starts over, if the operator has chosen that |
-//! | has failed, and no handler has begun a step | it continues |
-//! | anything else | it needs a person |
+//! Visits the members of a family, and collects the commands of one pass.
 //!
 //! A child goes on only if its parent takes the failure back. So the question whether the parent could do this goes down the
 //! family, as a [`Gate`], and the plans of the children come up.
 
-use super::undoing::{Readiness, Undoing, is_stopped_on_purpose};
-use super::{ChildState, Family, FamilyPlan, Member, Problem, Treatment, Verdict};
+use super::{ChildState, DiagnosedChild, Family, FamilyPlan, Member, Problem, Treatment, Verdict};
 use crate::command::{PlannedChild, RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::repair::StepEffect;
-use crate::repair::preview::merge;
 use crate::state::{InstanceKey, InstanceRecord, Phase, SkipReason};
 
 /// Whether the parent of a member would take its failure back.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Gate {
+pub(super) enum Gate {
     Open,
     Closed(Problem),
     /// The parent has yet to get a message, or to take a turn.
@@ -31,7 +21,7 @@ enum Gate {
 
 /// What the children of a member need from it.
 #[derive(Default)]
-struct Children {
+pub(super) struct Children {
     planned: Vec<PlannedChild>,
     /// Whether a later pass will take a failure back.
     have_later_repair: bool,
@@ -40,40 +30,35 @@ struct Children {
 }
 
 /// What becomes of a member.
-enum Outcome {
+pub(super) enum Outcome {
     Plan(RepairPlan),
     Later,
     Unchanged,
 }
 
-struct Table<'a> {
-    family: &'a Family,
-    result: FamilyPlan,
-    /// Whether a parent repeats a step of its own, and gets the failure of a child again.
-    must_defer: bool,
+pub(super) struct Walk<'a> {
+    pub(super) family: &'a Family,
+    pub(super) result: FamilyPlan,
 }
 
 pub(super) fn decide(family: &Family) -> FamilyPlan {
-    let mut table = Table { family, result: FamilyPlan::default(), must_defer: false };
+    let mut walk = Walk { family, result: FamilyPlan::default() };
     if let Some(top) = family.members.first() {
         let has_parent = top.record().is_some_and(|it| it.parent.is_some());
         let gate = if has_parent { Gate::Closed(Problem::ParentGone) } else { Gate::Open };
-        if let Outcome::Plan(plan) = table.visit(top, gate) {
-            // Such a parent must begin its step first. Otherwise a later repair would take that step for a compensation.
-            let options = &family.request.options;
-            let defers_children = options.defers_children || table.must_defer;
-            table.command(top, plan, RepairOptions { defers_children, ..options.clone() });
-            table.assign_last_command(0);
+        if let Outcome::Plan(plan) = walk.visit(top, gate) {
+            let options = RepairOptions { defers_children: true, ..family.request.options.clone() };
+            walk.command(top, plan, options);
+            walk.assign_last_command(0);
         }
     }
-    let mut result = table.result;
-    for steps in [&mut result.steps, &mut result.undone_steps, &mut result.handler_steps] {
-        *steps = merge(std::mem::take(steps));
-    }
+    let mut result = walk.result;
+    // This joins the steps with equal names.
+    result.include_effects(FamilyPlan::default());
     result
 }
 
-impl<'a> Table<'a> {
+impl<'a> Walk<'a> {
     fn visit(&mut self, member: &'a Member, gate: Gate) -> Outcome {
         let Some(record) = member.record() else {
             if matches!(gate, Gate::Open | Gate::Closed(_)) {
@@ -110,10 +95,13 @@ impl<'a> Table<'a> {
     }
 
     fn visit_running(&mut self, member: &'a Member, record: &InstanceRecord) -> Outcome {
-        let gate = match member.found.refusal.map(|_| member.found.refusal()) {
+        let gate = match member.refusal(true) {
             None => Gate::Open,
             Some(SkipReason::WrongStatus) => Gate::Soon,
             Some(SkipReason::OpenStep) => Gate::Closed(Problem::ParentIsBusy),
+            Some(
+                reason @ (SkipReason::TimedOut | SkipReason::MixedSteps | SkipReason::MayHaveEnded),
+            ) => Gate::Closed(Problem::of(reason)),
             Some(_) => Gate::Closed(Problem::ParentStays),
         };
         if member.found.is_undoing_handler && self.family.is_repaired(record) {
@@ -128,24 +116,16 @@ impl<'a> Table<'a> {
         Outcome::Unchanged
     }
 
-    /// An operator has chosen the handler itself. Its instance stays as it is.
-    fn visit_handler(&mut self, handler: &'a Member, record: &InstanceRecord) -> Outcome {
-        let result = match self.family.state_of_handler(handler) {
-            _ if record.is_waived => return Outcome::Unchanged,
-            _ if self.family.request.is_outdated => Err(Problem::OutdatedHandler),
-            Undoing::Unclear(problem) => Err(problem),
-            _ => self.rerun_handler(handler),
-        };
-        let treatment =
-            result.map_or_else(Treatment::NeedsPerson, |()| Treatment::HandlerRunsAgain);
-        self.note(handler, treatment, false)
-    }
-
-    fn wait(&mut self, member: &'a Member, record: &InstanceRecord, gate: Gate) -> Outcome {
+    pub(super) fn wait(
+        &mut self,
+        member: &'a Member,
+        record: &InstanceRecord,
+        gate: Gate,
+    ) -> Outcome {
         if self.family.is_repaired(record) && member.children.is_empty() {
             return self.note(member, Treatment::NeedsPerson(Problem::FailedAgain), false);
         }
-        let may_go_on = member.is_chosen && !is_stopped_on_purpose(record);
+        let may_go_on = member.is_chosen && !record.is_stopped_on_purpose();
         let is_undone =
             record.phase().is_being_undone() || record.handler.as_ref().is_some_and(|it| it.undoes);
         let may_start_over = may_go_on
@@ -153,97 +133,37 @@ impl<'a> Table<'a> {
             && self.family.request.starts_over
             && matches!(gate, Gate::Open | Gate::Soon);
         if may_start_over {
-            self.result.undone_steps.extend(member.found.earlier_steps.iter().cloned());
+            self.announce_start_over(member);
         }
         self.note(member, Treatment::Waits, may_start_over);
         if may_go_on { Outcome::Later } else { Outcome::Unchanged }
     }
 
-    fn visit_stopped(
+    /// Decides about a failed member of which no handler has undone anything.
+    pub(super) fn visit_failed(
         &mut self,
         member: &'a Member,
         record: &InstanceRecord,
         gate: Gate,
     ) -> Outcome {
-        let undoing = match self.family.undoing_of(member, record) {
-            // After a rewind, a handler cannot know all attempts. If it refuses to begin for that reason, it never completes.
-            Undoing::Due(_)
-                if record.is_rewound() && member.found.refusal.is_none() && gate == Gate::Open =>
-            {
-                Undoing::Untouched
-            }
-            undoing => undoing,
-        };
-        let is_wanted_end = is_stopped_on_purpose(record);
-        if matches!(undoing, Undoing::Untouched) && record.phase() == Phase::Failed {
-            return self.visit_failed(member, record, gate);
-        }
-        let may_start_over = member.is_chosen
-            && !is_wanted_end
-            && record.handler.as_ref().is_some_and(|it| it.undoes)
-            && matches!(undoing, Undoing::Running | Undoing::Due(_) | Undoing::Complete);
-        let below =
-            if may_start_over { Gate::Unneeded } else { Gate::Closed(Problem::ParentStays) };
-        self.visit_children(member, if gate == Gate::Unneeded { gate } else { below });
-        if !member.is_chosen {
+        if gate == Gate::Unneeded {
+            self.visit_children(member, gate);
             return Outcome::Unchanged;
         }
-        let start_over = self.check_start_over(member, record, gate);
-        let is_wanted = self.family.request.starts_over && may_start_over && start_over.is_ok();
-        let treatment = match undoing {
-            Undoing::Running if !is_wanted => return self.wait(member, record, Gate::Unneeded),
-            Undoing::Running => Treatment::Waits,
-            Undoing::Due(_) if self.family.is_repaired(record) => {
-                Treatment::NeedsPerson(Problem::FailedAgain)
-            }
-            Undoing::Due(handler) => (self.rerun_handler(handler))
-                .map_or_else(Treatment::NeedsPerson, |()| Treatment::HandlerRunsAgain),
-            Undoing::Unclear(problem) if record.due_handler().is_some() => {
-                Treatment::NeedsPerson(problem)
-            }
-            _ if gate == Gate::Unneeded => return Outcome::Unchanged,
-            _ if is_wanted_end => Treatment::Stays,
-            Undoing::Unclear(problem) => Treatment::NeedsPerson(problem),
-            Undoing::Untouched => Treatment::NeedsPerson(Problem::CancelledByFailure),
-            Undoing::Complete => match start_over {
-                Err(problem) => Treatment::NeedsPerson(problem),
-                Ok(_) if !is_wanted => Treatment::IsUndone,
-                Ok(Readiness::AfterHandlers) => Treatment::Waits,
-                Ok(Readiness::Now) => Treatment::StartsOver,
-            },
-        };
-        let starts_over = is_wanted && !matches!(treatment, Treatment::NeedsPerson(_));
-        if starts_over {
-            self.result.undone_steps.extend(member.found.earlier_steps.iter().cloned());
+        if let Some(refusal) = member.refusal(self.has_failed_last_child(member)) {
+            self.visit_children(member, Gate::Closed(Problem::ParentStays));
+            return self.leave_to_person(member, Problem::of(refusal));
         }
-        let is_now = treatment == Treatment::StartsOver;
-        let outcome = self.note(member, treatment, starts_over && !is_now);
-        if is_now { Outcome::Plan(self.plan(member, RepairWay::StartOver)) } else { outcome }
-    }
-
-    /// Decides about a failed member of which no handler has undone anything.
-    fn visit_failed(&mut self, member: &'a Member, record: &InstanceRecord, gate: Gate) -> Outcome {
-        let problem = match (member.found.refusal.map(|_| member.found.refusal()), gate) {
-            (_, Gate::Unneeded) => {
-                self.visit_children(member, gate);
-                return Outcome::Unchanged;
-            }
-            (Some(SkipReason::NewSteps), _) => Some(Problem::Compensated),
-            (Some(SkipReason::LocksLost), _) => Some(Problem::LocksLost),
-            (Some(SkipReason::Waived), _) => Some(Problem::Waived),
-            (Some(_), _) => Some(Problem::RewindRefused),
-            (None, Gate::Closed(problem)) => Some(problem),
-            (None, _) => None,
-        };
-        if let Some(problem) = problem {
+        if let Gate::Closed(problem) = gate {
             self.visit_children(member, Gate::Closed(Problem::ParentStays));
             return self.note(member, Treatment::NeedsPerson(problem), false);
         }
-        let first = self.result.verdicts.len();
+        let (first, first_step) = (self.result.verdicts.len(), self.result.steps.len());
         let children = self.visit_children(member, Gate::Open);
         // A parent that continued now could end again, or complete, before its other children are ready.
         if children.have_later_repair {
             self.planned_since(first).for_each(|it| it.goes_on_later = true);
+            self.result.steps.extend(member.found.steps.iter().cloned());
             self.note(member, Treatment::FollowsChildren, true);
             return Outcome::Later;
         }
@@ -253,12 +173,19 @@ impl<'a> Table<'a> {
             && record.handler.as_ref().is_some_and(|it| it.undoes)
         {
             let treatment = Treatment::NeedsPerson(Problem::ParentStays);
-            self.planned_since(first).for_each(|it| it.treatment = treatment);
+            let stopped: Vec<_> = self
+                .planned_since(first)
+                .map(|it| {
+                    it.treatment = treatment;
+                    it.instance.clone()
+                })
+                .collect();
+            self.result.steps.extract_if(first_step.., |it| stopped.contains(&it.instance)).count();
             return self.note(member, Treatment::FollowsChildren, false);
         }
         if children.planned.is_empty() {
             let repeats_step =
-                member.found.steps.iter().any(|it| it.effect() == StepEffect::Repeats);
+                member.has_effect(&[StepEffect::Repeats, StepEffect::RepeatsUnknown]);
             if children.have_lasting_failure && (!repeats_step || self.family.is_repaired(record)) {
                 return self.note(member, Treatment::FollowsChildren, false);
             }
@@ -266,12 +193,22 @@ impl<'a> Table<'a> {
                 return self.note(member, Treatment::NeedsPerson(Problem::FailedAgain), false);
             }
         }
-        self.must_defer |= children.have_lasting_failure && !member.found.steps.is_empty();
-        self.result.steps.extend(member.found.steps.iter().cloned());
         Outcome::Plan(self.continue_with(member, RepairWay::Continue, children))
     }
 
-    fn visit_children(&mut self, parent: &'a Member, gate: Gate) -> Children {
+    /// Whether one of the last steps is a child that could go on.
+    fn has_failed_last_child(&self, parent: &Member) -> bool {
+        parent.found.children.iter().zip(&parent.children).any(|(child, member)| {
+            let phase =
+                member.and_then(|it| self.family.members[it].record()).map(InstanceRecord::phase);
+            match child.state() {
+                ChildState::Open => !child.is_earlier && phase > Some(Phase::Completed),
+                state => state == ChildState::Failed,
+            }
+        })
+    }
+
+    pub(super) fn visit_children(&mut self, parent: &'a Member, gate: Gate) -> Children {
         let is_running = parent.record().is_some_and(|it| !it.is_terminal());
         let mut result = Children::default();
         for (child, member) in parent.found.children.iter().zip(&parent.children) {
@@ -290,17 +227,12 @@ impl<'a> Table<'a> {
                 result.have_later_repair = true;
                 continue;
             }
-            let own_gate = match (state, gate) {
-                (ChildState::Retried, _) | (_, Gate::Unneeded) => Gate::Unneeded,
-                (ChildState::Open, _) if is_running => Gate::Soon,
-                (ChildState::Handled, _) if is_running || gate == Gate::Open => {
-                    Gate::Closed(Problem::ParentWentOn)
-                }
-                _ => gate,
-            };
+            let own_gate = gate_of_child(child, gate, is_running);
             let phase = member.record().map(InstanceRecord::phase);
             let is_well = matches!(phase, Some(Phase::Active | Phase::Completed));
-            let plan = match self.visit(member, own_gate) {
+            let outcome = self.visit(member, own_gate);
+            self.name_causes_in_parent(member, parent, own_gate);
+            let plan = match outcome {
                 Outcome::Plan(plan) => plan,
                 _ if own_gate != Gate::Open => continue,
                 // Somebody has repaired this child alone.
@@ -321,41 +253,23 @@ impl<'a> Table<'a> {
         result
     }
 
-    /// A handler often catches the failure of one refund, goes on with the others, and fails at its end. A rewind would not repeat
-    /// that refund, so such a handler starts from its beginning.
-    fn rerun_handler(&mut self, handler: &'a Member) -> Result<(), Problem> {
-        let found = &handler.found;
-        let way =
-            if found.refusal.is_none() && !found.has_handled_failure && found.children.is_empty() {
-                self.result.steps.extend(found.steps.iter().cloned());
-                RepairWay::Continue
-            } else if self.family.has_running_descendant(handler) {
-                return Err(Problem::RunningChild);
-            } else {
-                self.result.handler_steps.extend(found.earlier_steps.iter().cloned());
-                RepairWay::StartOver
-            };
-        let options = self.family.request.options.clone();
-        let options = RepairOptions { repeats_failed: true, defers_children: false, ..options };
-        self.command(handler, self.plan(handler, way), options);
-        Ok(())
-    }
-
-    fn check_start_over(
-        &self,
-        member: &Member,
-        record: &InstanceRecord,
-        gate: Gate,
-    ) -> Result<Readiness, Problem> {
-        match gate {
-            Gate::Closed(problem) => Err(problem),
-            Gate::Soon | Gate::Unneeded => Err(Problem::ParentStays),
-            Gate::Open if self.family.is_repaired(record) => Err(Problem::FailedAgain),
-            Gate::Open => self.family.check_descendants(member),
+    /// If the gate has kept the child that was just visited, adds the parent's steps that have closed it.
+    fn name_causes_in_parent(&mut self, child: &Member, parent: &Member, gate: Gate) {
+        let Gate::Closed(problem) = gate else { return };
+        let causes = match problem {
+            Problem::ParentWentOn => &parent.found.later_steps,
+            Problem::TimedOut | Problem::MixedSteps | Problem::MayHaveEnded => &parent.found.causes,
+            _ => return,
+        };
+        let is_kept = |it: &&mut Verdict| {
+            it.instance == child.id && it.treatment == Treatment::NeedsPerson(problem)
+        };
+        if let Some(verdict) = self.result.verdicts.last_mut().filter(is_kept) {
+            verdict.causes.extend(causes.iter().cloned());
         }
     }
 
-    fn plan(&self, member: &Member, way: RepairWay) -> RepairPlan {
+    pub(super) fn plan(&self, member: &Member, way: RepairWay) -> RepairPlan {
         RepairPlan {
             way: way.into(),
             generation: member.record().map_or(0, |it| it.generation),
@@ -366,12 +280,23 @@ impl<'a> Table<'a> {
     }
 
     fn continue_with(&mut self, member: &Member, way: RepairWay, children: Children) -> RepairPlan {
-        self.result.parents_with_failure += u32::from(children.have_lasting_failure);
+        use StepEffect::{BeginsNextAttempt, Repeats, RepeatsUnknown, SentAgain};
+        let (found, result) = (&member.found, &mut self.result);
+        result.parents_with_failure += u32::from(children.have_lasting_failure);
+        result.steps.extend(found.steps.iter().cloned());
+        if !children.planned.is_empty()
+            || member.has_effect(&[Repeats, RepeatsUnknown, SentAgain, BeginsNextAttempt])
+        {
+            result.arrivals.extend(found.arrivals.iter().cloned());
+        } else {
+            result.without_steps.push(member.id.clone());
+            result.handled_failures.extend(found.handled_failures.iter().cloned());
+        }
         self.push(&member.id, Treatment::Continues, false);
         RepairPlan { children: children.planned, ..self.plan(member, way) }
     }
 
-    fn command(&mut self, member: &Member, plan: RepairPlan, options: RepairOptions) {
+    pub(super) fn command(&mut self, member: &Member, plan: RepairPlan, options: RepairOptions) {
         let at = InstanceKey::new(self.family.request.hub, &member.id);
         self.result.commands.push(RepairFamily { at, plan, options, reason: None });
     }
@@ -392,16 +317,52 @@ impl<'a> Table<'a> {
     }
 
     /// Lists a member, if the operator has chosen it.
-    fn note(&mut self, member: &Member, treatment: Treatment, goes_on_later: bool) -> Outcome {
+    pub(super) fn note(
+        &mut self,
+        member: &Member,
+        treatment: Treatment,
+        goes_on_later: bool,
+    ) -> Outcome {
         if member.is_chosen {
             self.push(&member.id, treatment, goes_on_later);
         }
         if goes_on_later { Outcome::Later } else { Outcome::Unchanged }
     }
 
+    fn leave_to_person(&mut self, member: &Member, problem: Problem) -> Outcome {
+        let outcome = self.note(member, Treatment::NeedsPerson(problem), false);
+        if let Some(verdict) = self.result.verdicts.last_mut().filter(|_| member.is_chosen) {
+            verdict.causes.clone_from(&member.found.causes);
+            verdict.may_be_reset = member.children.is_empty() && !member.found.has_completed_child;
+        }
+        outcome
+    }
+
     fn push(&mut self, instance: &str, treatment: Treatment, goes_on_later: bool) {
-        let instance = instance.to_owned();
-        self.result.verdicts.push(Verdict { instance, treatment, goes_on_later, command: None });
+        let (instance, causes) = (instance.to_owned(), Vec::new());
+        self.result.verdicts.push(Verdict {
+            instance,
+            treatment,
+            goes_on_later,
+            command: None,
+            causes,
+            may_be_reset: false,
+        });
+    }
+}
+
+/// `gate` says whether the parent could take back the failure of one of its last steps.
+fn gate_of_child(child: &DiagnosedChild, gate: Gate, is_parent_running: bool) -> Gate {
+    let has_gone_on = child.is_earlier || child.state() == ChildState::Handled;
+    match child.state() {
+        _ if gate == Gate::Unneeded => gate,
+        ChildState::Retried => Gate::Unneeded,
+        ChildState::Open if is_parent_running && !child.is_held => Gate::Soon,
+        _ if child.may_be_retried => Gate::Closed(Problem::MayBeRetried),
+        _ if has_gone_on && gate != Gate::Closed(Problem::ParentCompleted) => {
+            Gate::Closed(Problem::ParentWentOn)
+        }
+        _ => gate,
     }
 }
 

@@ -1,0 +1,194 @@
+//! The turn after the repair of a family, in which the code decides whether the repeated steps run (invariant S26).
+//!
+//! `pay` has failed an order, and then its customer has cancelled. The repair removes `pay` from the history, and gives the code the
+//! event. The code requests `pay` again, as it did before, and then `release`. So it no longer waits for `pay`.
+//!
+//! The steps run only if the turn has nothing but their requests. Otherwise they get their old failures, and the children their
+//! old ends. A custom status does not count, because the removal of a failure can change it.
+
+use std::collections::BTreeMap;
+
+use durahub_proto::Text;
+use durahub_proto::wire::TaskFailureDetails;
+use durahub_proto::wire::history_event::EventType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
+use prost::Message as _;
+
+use super::step_control::hash_input;
+use crate::command::CompleteActivity;
+use crate::decide::Plan;
+use crate::decide::instances::actions::SortedActions;
+use crate::decide::instances::timer_answers::Reaction;
+use crate::decide::instances::turn::TurnCommit;
+use crate::event::{EarlyEnd, EventExtension, extended, failure, is_fired_timer};
+use crate::read;
+use crate::repair::{ExpectedTurn, History, Step, StepKind};
+use crate::state::{RepairTurn, RepeatedStep};
+
+/// The record stores the old failures up to this size in bytes. Beyond its share, a failure keeps only its beginning.
+const FAILURE_BYTES: usize = 1 << 20;
+
+/// What the turn means for the repair. The default is that of any other turn.
+#[derive(Default)]
+pub(crate) struct RepairVerdict {
+    /// The repeated steps that the code has requested, by the ids of these requests.
+    requested: BTreeMap<i32, RepeatedStep>,
+    /// Whether the code has done something else, so that the steps do not run.
+    is_stopped: bool,
+    /// See [`RepairTurn::is_overtaken`].
+    pub(crate) is_overtaken: bool,
+}
+
+impl Plan<'_> {
+    /// Describes the turn that a repair expects. The steps of `past` must have their new ids.
+    pub(super) fn repair_turn(&self, past: &History, expected: &ExpectedTurn) -> RepairTurn {
+        let room = FAILURE_BYTES / expected.repeated.len().max(1);
+        let repeated =
+            expected.repeated.iter().map(|it| &past.steps[*it]).map(|step| RepeatedStep {
+                turn: step.turn,
+                failure: Some(old_failure(past, step, room)),
+                attempts: past.attempts(step),
+                ..request_of_step(past, step)
+            });
+        let harmless = expected.harmless.iter().map(|it| request_of_step(past, &past.steps[*it]));
+        RepairTurn {
+            steps: repeated.chain(harmless).collect(),
+            sequence: self.stamp.sequence,
+            is_after_bug: expected.is_after_bug,
+            needs_reported_end: expected.needs_reported_end,
+            is_overtaken: expected.is_overtaken,
+        }
+    }
+}
+
+fn old_failure(past: &History, step: &Step, room: usize) -> TaskFailureDetails {
+    match past.failure(step) {
+        Some(Some(old)) if old.encoded_len() <= room => old.clone(),
+        Some(Some(old)) => read::beginning_of(old),
+        Some(None) => TaskFailureDetails::default(),
+        None => failure(
+            "DurahubStepNotRepeated",
+            "the repair has not sent this step again, because the orchestrator has gone on without it; an earlier attempt may \
+             have taken effect",
+        ),
+    }
+}
+
+impl TurnCommit {
+    /// If this is the turn after a repair, decides whether its steps run. Returns the actions to execute.
+    pub(crate) fn judge_repair(
+        &mut self,
+        plan: &Plan<'_>,
+        mut sorted: SortedActions,
+    ) -> SortedActions {
+        let Some(mut expected) = self.record.repair_turn.take() else { return sorted };
+        let requested = find_requests(&expected.steps, &sorted);
+        let ends = sorted.outcome.is_some();
+        let has_acted = ends || sorted.actions.iter().any(|(id, _)| !requested.contains_key(id));
+        let may_have_ended = expected.needs_reported_end && !self.record.reports_ends;
+        let is_stopped = ends || may_have_ended || (has_acted && !expected.is_after_bug);
+        self.reaction = if has_acted { Reaction::NewAction } else { Reaction::None };
+
+        let next_event = read::first_position(plan.view, &self.at, self.processed);
+        let lacks_events = next_event.is_some_and(|it| it.sequence == expected.sequence);
+        if lacks_events && !has_acted && self.record.reports_ends {
+            // The history does not get the requests, so the code makes them again in the turn with the other events.
+            sorted.actions.clear();
+            expected.is_overtaken |= self.appended.iter().any(|event| is_fired_timer(event));
+            self.record.repair_turn = Some(expected);
+        } else {
+            self.repair =
+                RepairVerdict { requested, is_stopped, is_overtaken: expected.is_overtaken };
+        }
+        sorted
+    }
+
+    /// Lets a request that the turn has just appended count for the turn in which the code made it first.
+    pub(crate) fn mark_repeated_request(&mut self, id: i32) {
+        if let Some(step) = self.repair.requested.get(&id).filter(|it| it.turn > 0)
+            && let Some(event) = self.appended.last_mut()
+        {
+            *event = extended(event, EventExtension { turn: step.turn, ..Default::default() });
+        }
+    }
+
+    /// Returns the failure for a request that must not run.
+    pub(crate) fn withheld_failure(&self, id: i32) -> Option<TaskFailureDetails> {
+        self.repair.requested.get(&id).filter(|_| self.repair.is_stopped)?.failure.clone()
+    }
+
+    /// Answers the request of an activity that must not run. Returns whether it did.
+    pub(crate) fn withhold_activity(&mut self, id: i32) -> bool {
+        let Some(failure) = self.withheld_failure(id) else { return false };
+        let attempts = self.repair.requested.get(&id).map_or(0, |it| it.attempts);
+        let result = CompleteActivity { failure: Some(failure), ..Default::default() };
+        let cause = EventExtension { early_end: EarlyEnd::Repair.into(), ..Default::default() };
+        self.results.push(extended(&result.event(id, attempts, self.now), cause));
+        true
+    }
+
+    /// Asks the children for their old ends, if the code has given them up.
+    pub(crate) fn stop_repaired_children(&mut self, plan: &mut Plan<'_>) {
+        // A termination finds the children by their old references.
+        if self.repair.is_stopped && !self.record.is_terminating() {
+            plan.send_deferred_messages(&self.at, &mut self.record, true);
+        }
+    }
+}
+
+/// Finds the repeated steps among the actions. New code can give a request another input, and a retry policy another id.
+fn find_requests(steps: &[RepeatedStep], sorted: &SortedActions) -> BTreeMap<i32, RepeatedStep> {
+    let requests: Vec<_> =
+        sorted.actions.iter().filter_map(|(id, action)| request_of_action(*id, action)).collect();
+    let mut by_id: BTreeMap<_, _> = steps.iter().map(|it| ((it.name_hash, it.id), it)).collect();
+    let mut found = BTreeMap::new();
+    for request in &requests {
+        let step = by_id.remove(&(request.name_hash, request.id));
+        found.extend(step.map(|it| (request.id, it.clone())));
+    }
+    let mut by_input: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for step in by_id.into_values().rev() {
+        by_input.entry((step.name_hash, step.input_hash)).or_default().push(step);
+    }
+    for request in &requests {
+        if !found.contains_key(&request.id)
+            && let Some(step) =
+                by_input.get_mut(&(request.name_hash, request.input_hash)).and_then(Vec::pop)
+        {
+            found.insert(request.id, step.clone());
+        }
+    }
+    found
+}
+
+fn request_of_step(past: &History, step: &Step) -> RepeatedStep {
+    let input = match past.event(step.first) {
+        Some(EventType::TaskScheduled(it)) => it.input.as_ref(),
+        Some(EventType::SubOrchestrationInstanceCreated(it)) => it.input.as_ref(),
+        Some(EventType::EntityOperationCalled(it)) => it.input.as_ref(),
+        _ => None,
+    };
+    request(past.events[step.first].event_id, step.kind, past.name(step), input)
+}
+
+fn request_of_action(id: i32, action: &Action) -> Option<RepeatedStep> {
+    let (kind, name, input) = match action {
+        Action::ScheduleTask(it) => (StepKind::Activity, &*it.name, it.input.as_ref()),
+        Action::CreateSubOrchestration(it) => (StepKind::Child, &*it.name, it.input.as_ref()),
+        Action::SendEntityMessage(it) => match it.entity_message_type.as_ref()? {
+            Message::EntityOperationCalled(it) => {
+                (StepKind::EntityCall, &*it.operation, it.input.as_ref())
+            }
+            Message::EntityLockRequested(_) => (StepKind::Lock, "Lock", None),
+            _ => return None,
+        },
+        _ => return None,
+    };
+    Some(request(id, kind, name, input))
+}
+
+fn request(id: i32, kind: StepKind, name: &str, input: Option<&Text>) -> RepeatedStep {
+    let name_hash = read::hash_event(name.as_bytes()) ^ kind as u64;
+    RepeatedStep { id, name_hash, input_hash: hash_input(input), ..Default::default() }
+}

@@ -1,0 +1,269 @@
+//! Computes the history with which a member of a family continues. The rules err towards a refusal, and none knows a shape of program.
+//!
+//! 1. Only the [last steps](super::last_steps) run again, if they have failed or have no result.
+//! 2. The repair is refused if something can have overtaken them ([`Continuation::check`]).
+//! 3. The failing turn runs again, at the present time, with all that has arrived since. Its answer decides whether the steps
+//!    run (`decide/repairs/repair_turn.rs`).
+//!
+//! .NET and Functions report no end while a step is open. Their empty answer proves nothing, so they have stricter rules.
+
+use std::collections::BTreeMap;
+
+use super::failures::{is_nondeterminism, names_failed_step, quotes};
+use super::last_steps::LastSteps;
+use super::rewind::check_allowed;
+use super::{
+    ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls, timer_shift,
+};
+use crate::command::RepairOptions;
+use crate::state::{InstanceRecord, Phase, SkipReason};
+
+/// What the turn after the repair must know.
+#[derive(Default)]
+pub(crate) struct ExpectedTurn {
+    /// The steps that the code requests again, and that run only if it does nothing else.
+    pub(crate) repeated: Vec<usize>,
+    /// The steps whose requests are no reaction of the code: locks, and the next attempts of retry policies.
+    pub(crate) harmless: Vec<usize>,
+    /// See [`LastSteps::turn`].
+    pub(crate) last_turn: u32,
+    /// The timers and events since the last steps began.
+    pub(crate) arrivals: Vec<usize>,
+    /// These are the fields of [`RepairTurn`](crate::state::RepairTurn).
+    pub(crate) is_after_bug: bool,
+    pub(crate) needs_reported_end: bool,
+    pub(crate) is_overtaken: bool,
+}
+
+pub(super) fn rewrite(
+    history: &History,
+    record: &InstanceRecord,
+    options: &RepairOptions,
+    now: i64,
+    is_planned: &dyn Fn(u64) -> bool,
+) -> Result<Rewrite, Refusal> {
+    check_state(history, record, options)?;
+    let last = LastSteps::of(history);
+    let mut continuation = Continuation {
+        history,
+        record,
+        overdue_until: now.saturating_sub(timer_shift(record, Some(options), now)),
+        has_step_error: has_step_error(history, &last),
+        last,
+        rewrite: Rewrite {
+            keeps_calls: knows_open_calls(record, Some(options)),
+            ..Default::default()
+        },
+        turn: ExpectedTurn::default(),
+    };
+    continuation.take_failures_back(options);
+    continuation.continue_open_steps()?;
+    continuation.check(is_planned)?;
+    Ok(continuation.finish())
+}
+
+fn check_state(
+    history: &History,
+    record: &InstanceRecord,
+    options: &RepairOptions,
+) -> Result<(), Refusal> {
+    let refuse = |reason| Err((reason, Vec::new()));
+    match record.phase() {
+        Phase::Failed if record.dropped_events > 0 => refuse(SkipReason::EventsDropped),
+        Phase::Failed => check_allowed(history, history.stored.saturating_sub(1), Some(options)),
+        // Its children would have to wait for a turn that does not come.
+        Phase::Active if record.is_suspended() || record.is_held() => refuse(SkipReason::OpenStep),
+        // The repair begins a new generation, which the result of an activity or an entity call would not reach.
+        Phase::Active if !record.rewinding && record.repair_turn.is_none() => {
+            let open = history.steps.iter().position(Step::is_open_work);
+            open.map_or(Ok(()), |number| Err((SkipReason::OpenStep, vec![number])))
+        }
+        _ => refuse(SkipReason::WrongStatus),
+    }
+}
+
+/// Whether the orchestration has failed with the error of a step, and not with one of its own.
+fn has_step_error(history: &History, last: &LastSteps<'_>) -> bool {
+    let mut failures =
+        last.steps.iter().filter_map(|it| history.failure(&history.steps[*it]).flatten());
+    history
+        .error()
+        .is_some_and(|error| names_failed_step(error) || failures.any(|it| quotes(error, it)))
+}
+
+struct Continuation<'a> {
+    history: &'a History,
+    record: &'a InstanceRecord,
+    last: LastSteps<'a>,
+    has_step_error: bool,
+    /// An open timer with a due time up to this one fires at once.
+    overdue_until: i64,
+    rewrite: Rewrite,
+    turn: ExpectedTurn,
+}
+
+impl Continuation<'_> {
+    /// Removes the failures of the last steps. A child that is in no plan gives its failure again.
+    fn take_failures_back(&mut self, options: &RepairOptions) {
+        let history = self.history;
+        // Otherwise the code may have given the step up, and has only waited for its end.
+        let repeats_own = self.record.reports_ends || self.has_step_error || options.repeats_failed;
+        for (&failure, &number) in &self.last.failed {
+            let step = &history.steps[number];
+            if self.last.pending.kept_failures.contains(&failure) {
+                self.turn.harmless.push(number);
+                self.rewrite.effects.push((number, StepEffect::BeginsNextAttempt));
+            } else if !self.last.steps.contains(&number) {
+                continue;
+            } else if step.child.is_some() {
+                self.rewrite.removed.insert(failure);
+                self.rewrite.children.push((number, ChildNeed::NewResult));
+                self.rewrite.effects.push((number, StepEffect::Repeats));
+            } else if self.record.is_terminal() && repeats_own {
+                self.rewrite.removed.extend([step.first, failure]);
+                self.rewrite.effects.push((number, StepEffect::Repeats));
+                self.turn.repeated.push(number);
+            } else {
+                self.rewrite.effects.push((number, StepEffect::StaysFailed));
+            }
+        }
+        self.remove_policy_timers();
+    }
+
+    /// Removes the timers with which retry policies have answered the removed failures.
+    fn remove_policy_timers(&mut self) {
+        let (history, rewrite) = (self.history, &mut self.rewrite);
+        rewrite
+            .removed
+            .extend(self.last.pending.last_timers.iter().map(|it| history.steps[*it].first));
+        // For each turn, the number of its closing timers that stay with their failures.
+        let mut staying: BTreeMap<u32, usize> = BTreeMap::new();
+        let mut has_removal = BTreeMap::new();
+        for (failure, number) in &self.last.failed {
+            let (turn, is_removed) = (history.turns[*failure], rewrite.removed.contains(failure));
+            *has_removal.entry(turn).or_default() |= is_removed;
+            *staying.entry(turn).or_default() +=
+                usize::from(!is_removed && history.steps[*number].retries.is_some());
+        }
+        for (number, turn) in self.last.closing_timers.iter().filter(|(_, turn)| has_removal[*turn])
+        {
+            match staying.get_mut(turn) {
+                Some(count @ 1..) => *count -= 1,
+                _ => {
+                    let timer = &history.steps[*number];
+                    rewrite.removed.extend([timer.first].into_iter().chain(timer.last));
+                    rewrite.unused_ids.push(history.events[timer.first].event_id);
+                }
+            }
+        }
+        rewrite.unused_ids.sort_unstable();
+    }
+
+    fn continue_open_steps(&mut self) -> Result<(), Refusal> {
+        let mut earlier = Vec::new();
+        for (number, step) in self.history.steps.iter().enumerate() {
+            // An unlock has withdrawn a lock request without a grant.
+            if step.last.is_some() || step.unlock.is_some() || step.kind == StepKind::Timer {
+                continue;
+            }
+            let is_last = self.last.steps.contains(&number);
+            let need = if is_last { ChildNeed::NewResult } else { ChildNeed::AnyResult };
+            self.rewrite.continue_open(number, step, need);
+            match step.kind {
+                _ if !self.rewrite.removed.contains(&step.first) => {}
+                StepKind::Lock => self.turn.harmless.push(number),
+                _ if is_last => self.turn.repeated.push(number),
+                // It may have lost a race, but the code may also still await it.
+                _ => earlier.push(number),
+            }
+        }
+        if earlier.is_empty() { Ok(()) } else { Err((SkipReason::EarlierOpenStep, earlier)) }
+    }
+
+    /// Refuses to run steps again that something can have overtaken.
+    fn check(&mut self, is_planned: &dyn Fn(u64) -> bool) -> Result<(), Refusal> {
+        let (history, last) = (self.history, &self.last);
+        let is_overdue =
+            |step: &Step| history.due(step).is_some_and(|due| due <= self.overdue_until);
+        let last_steps = || last.steps.iter().map(|it| (*it, &history.steps[*it]));
+        let repeats_child = last_steps()
+            .any(|(_, step)| step.child.as_ref().is_some_and(|(item, _)| is_planned(item.number)));
+        let has_failure = last_steps().any(|(_, step)| history.failure(step).is_some());
+        let arrivals = last.arrivals(last.turn + 1, &is_overdue);
+        self.turn.last_turn = last.turn;
+        self.turn.is_after_bug = !has_failure && !repeats_child && arrivals.is_empty();
+        self.turn.is_overtaken =
+            arrivals.iter().any(|it| history.steps[*it].kind == StepKind::Timer);
+        self.turn.arrivals.clone_from(&arrivals);
+        if self.turn.repeated.is_empty() && !repeats_child {
+            return self.check_old_code();
+        }
+
+        let is_timeout =
+            |step: &Step| step.kind == StepKind::Timer && (step.last.is_some() || is_overdue(step));
+        let timeouts: Vec<_> =
+            last_steps().filter(|(_, it)| is_timeout(it)).map(|(it, _)| it).collect();
+        if !timeouts.is_empty() {
+            return Err((SkipReason::TimedOut, timeouts));
+        }
+        if last.may_be_mixed() {
+            return Err((SkipReason::MixedSteps, last.steps.iter().copied().collect()));
+        }
+        // Code that has passed a step's error on was still waiting for that step when it failed.
+        let failures = last
+            .failed
+            .keys()
+            .filter(|it| self.has_step_error && self.rewrite.removed.contains(it));
+        let unseen = match failures.map(|it| history.turns[*it]).min() {
+            Some(turn) => last.arrivals(turn, &is_overdue),
+            None => arrivals,
+        };
+        self.turn.needs_reported_end = !unseen.is_empty();
+        if self.turn.needs_reported_end && !self.record.reports_ends {
+            return Err((SkipReason::MayHaveEnded, unseen));
+        }
+        self.check_old_code()
+    }
+
+    /// After a non-determinism error, older versions have stored the requests of the code that did not fit. A rewind forgets them.
+    fn check_old_code(&self) -> Result<(), Refusal> {
+        let has_misfit = self.history.error().is_some_and(is_nondeterminism);
+        if has_misfit && self.has_failing_turn_begun_steps() {
+            return Err((SkipReason::NoSuchStep, Vec::new()));
+        }
+        Ok(())
+    }
+
+    fn has_failing_turn_begun_steps(&self) -> bool {
+        let history = self.history;
+        let turn = history.turns[history.stored.saturating_sub(1)];
+        let stays = |step: &Step| {
+            step.kind.is_request()
+                && history.turns[step.first] == turn
+                && !self.rewrite.removed.contains(&step.first)
+        };
+        self.last.turn == turn || history.steps.iter().any(stays)
+    }
+
+    fn finish(mut self) -> Rewrite {
+        let history = self.history;
+        let last_event = history.stored.saturating_sub(1);
+        self.rewrite.end = match self.record.is_terminal() {
+            false => history.stored,
+            // Generated ids derive from the time of this turn, and its steps may have used them.
+            true if self.has_failing_turn_begun_steps() => last_event,
+            true => history.turns.partition_point(|it| *it < history.turns[last_event]),
+        };
+        let mut rewrite = self.rewrite;
+        let inputs = history.steps.iter().filter_map(|step| match step.kind {
+            StepKind::EventReceived => Some(step.first),
+            kind => step.last.filter(|_| kind.is_request() && rewrite.keeps(step.first)),
+        });
+        let mut inbox: Vec<_> =
+            inputs.filter(|it| *it >= rewrite.end && !rewrite.removed.contains(it)).collect();
+        inbox.sort_unstable();
+        rewrite.inbox = inbox;
+        rewrite.turn = Some(self.turn);
+        rewrite
+    }
+}

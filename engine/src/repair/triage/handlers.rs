@@ -1,0 +1,72 @@
+//! Decides how a failed compensation handler runs again.
+//!
+//! A handler is a family like any other, so it continues if that covers all its failures. But a handler often catches the failure of
+//! one refund, goes on with the others, and fails at its end. That refund is not among its last steps, so such a handler starts over.
+
+use super::undoing::Undoing;
+use super::walk::{Gate, Outcome, Walk};
+use super::{FamilyPlan, Member, Problem, Treatment};
+use crate::command::{RepairOptions, RepairPlan, RepairWay};
+use crate::state::InstanceRecord;
+
+impl<'a> Walk<'a> {
+    /// An operator has chosen the handler itself. Its instance stays as it is.
+    pub(super) fn visit_handler(
+        &mut self,
+        handler: &'a Member,
+        record: &InstanceRecord,
+    ) -> Outcome {
+        let treatment = match self.family.state_of_handler(handler) {
+            _ if record.is_waived => return Outcome::Unchanged,
+            _ if self.family.request.is_outdated => {
+                Treatment::NeedsPerson(Problem::OutdatedHandler)
+            }
+            Undoing::Unclear(problem) => Treatment::NeedsPerson(problem),
+            _ => self.rerun_handler(handler),
+        };
+        self.note(handler, treatment, false)
+    }
+
+    /// Returns the treatment of the handler's instance.
+    pub(super) fn rerun_handler(&mut self, handler: &'a Member) -> Treatment {
+        let plan = match self.continue_handler(handler) {
+            Some(plan) => plan,
+            None if self.family.has_running_descendant(handler) => {
+                return Treatment::NeedsPerson(Problem::RunningChild);
+            }
+            // Its children would make new keys, so a completed refund would run again.
+            None if self.family.has_completed_descendant(handler) => {
+                self.visit_children(handler, Gate::Closed(Problem::ParentStays));
+                return Treatment::NeedsPerson(Problem::HandlerHasCompletedChild);
+            }
+            None => {
+                self.result.handler_steps.extend(handler.found.earlier_steps.iter().cloned());
+                self.announce_events(handler);
+                self.plan(handler, RepairWay::StartOver)
+            }
+        };
+        let options = self.family.request.options.clone();
+        self.command(
+            handler,
+            plan,
+            RepairOptions { repeats_failed: true, defers_children: false, ..options },
+        );
+        Treatment::HandlerRunsAgain
+    }
+
+    /// Returns `None` if a failure would stay.
+    fn continue_handler(&mut self, handler: &'a Member) -> Option<RepairPlan> {
+        let mut trial = Walk { family: self.family, result: FamilyPlan::default() };
+        let Outcome::Plan(plan) = trial.visit_failed(handler, handler.record()?, Gate::Open) else {
+            return None;
+        };
+        let covers_all = !handler.found.has_handled_failure
+            && trial.result.parents_with_failure == 0
+            && trial.result.verdicts.iter().all(|it| it.treatment == Treatment::Continues);
+        if covers_all {
+            self.result.steps.append(&mut trial.result.steps);
+            self.result.arrivals.append(&mut trial.result.arrivals);
+        }
+        covers_all.then_some(plan)
+    }
+}
