@@ -479,7 +479,11 @@ class Case:
         self.retries.stop_watching()
         self.change_world(broken=[], hanging=[], throwsAt=-1, insertsAt=-1, isSlow=False)
         for limit in self.hub.send("GET", "/limits")["items"]:
-            self.hub.send("DELETE", f"/limits/{limit['kind']}/{limit['name']}")
+            path = f"/limits/{limit['kind']}/{limit['name']}"
+            # Lifting a limit keeps this rule.
+            if limit["settings"].get("once"):
+                self.hub.send("PUT", path, {"once": False})
+            self.hub.send("DELETE", path)
         while instances := self.hub.instances():
             for instance in instances.values():
                 try:

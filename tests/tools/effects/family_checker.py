@@ -37,6 +37,11 @@ class FamilyChecker:
             if instance and STOP_REASON in (instance["output"] or ""):
                 self.stopped_executions[key] = instance["executionId"]
 
+    def note_stopped_failure(self, before, after):
+        """The server has acknowledged a colleague's request between these two views of an instance."""
+        if before and after and before["status"] == after["status"] == "failed" and before["executionId"] == after["executionId"]:
+            self.stopped_executions[after["instanceId"]] = after["executionId"]
+
     def ancestors(self, part):
         parent = self.parents.get(part["name"])
         return [parent, *self.ancestors(parent)] if parent else []
@@ -63,7 +68,8 @@ class FamilyChecker:
         return self.handler(part).get("status") in STOPPED and self.handler(part)["instanceId"] not in self.waived
 
     def was_stopped(self, part):
-        return self.status(part) == "terminated" and any(self.id_of(it) in self.stopped for it in [part, *self.ancestors(part)])
+        """A failed instance stores a cancellation or termination too, and keeps its status."""
+        return self.status(part) in STOPPED and any(self.id_of(it) in self.stopped for it in [part, *self.ancestors(part)])
 
     def is_missing(self, part):
         return self.id_of(part) in self.purged and not self.instance(part)
@@ -91,6 +97,9 @@ class FamilyChecker:
             return True
         return part.get("isOptional") and part not in parent["stages"][-1]
 
+    def steps_of_running(self, parent):
+        return steps_of(parent) if parent and self.status(parent) == "running" else []
+
     def is_true(self, reason, part):
         status, handler, parent = self.status(part), self.handler(part), self.parents.get(part["name"])
         descendants, has_stopped = tree_of(part)[1:], status in STOPPED
@@ -113,6 +122,8 @@ class FamilyChecker:
                 return handler.get("instanceId") in self.waived
             case "compensated":
                 return status == "failed" and self.has_refunded_itself(part)
+            case "timedOut":
+                return has_stopped and any(it["kind"] == "timer" for it in steps_of(part) + self.steps_of_running(parent))
             case "completedChild":
                 return self.is_undone(part) and any(self.status(it) == "completed" for it in descendants)
             case "runningChild":
@@ -171,7 +182,8 @@ class FamilyChecker:
                 self.check_shipment(part, effective)
         for key, execution in self.stopped_executions.items():
             is_retried = any(it.get("isRetried") for it in [self.parts[key], *self.ancestors(self.parts[key])])
-            require(is_retried or self.instances[key]["executionId"] == execution, 10, f"a colleague has stopped {key}, but it has run again")
+            is_unchanged = key in self.purged or self.instances[key]["executionId"] == execution
+            require(is_retried or is_unchanged, 10, f"a colleague has stopped {key}, but it has run again")
         self.case.note("family_shipped" if self.status(self.order) == "completed" else "family_left")
 
     def check_shipment(self, part, effective):

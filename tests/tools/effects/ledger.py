@@ -18,6 +18,7 @@ from hub import Refused
 
 HANDLER = "undo_order"
 RULES = [f"on-{end}:{name}" for end in ("cancel", "failure") for name in ("order", "purchase", "booking")]
+STOPPED = ("failed", "terminated")
 # After this time, the operator ends a grace that waits for the work of a killed node.
 PATIENCE_SECONDS = 3
 
@@ -184,9 +185,33 @@ class LedgerCase(Case):
         if self.hub.has_kills:
             for instance in active:
                 self.end_long_grace(self.hub.find(instance))
+        self.cancel_waiting_parents(instances)
         if not active and sum(it["name"] == "order" for it in instances.values()) == 2:
             time.sleep(0.2)
             return self.hub.instances() == instances
+
+    def due(self):
+        return {it["instanceId"] for it in self.hub.read_all("/orchestrations", q="due:yes")}
+
+    def waiting_parents(self, instances):
+        """Returns the running instances that wait only for the unfinished compensations of their descendants."""
+        has_stopped_handler = any(it["name"] == HANDLER and it["status"] in STOPPED for it in instances.values())
+        due = self.due() if has_stopped_handler else set()
+
+        def is_held(key):
+            if instances[key]["completedAt"]:
+                return (self.hub.find(key) or {}).get("ending", {}).get("handlerInstanceId") in due
+            reasons = self.hub.call("GET", key, "/waiting")["items"]
+            return reasons and all(it["kind"] == "child" and it["instanceId"] in instances and is_held(it["instanceId"]) for it in reasons)
+
+        return {key for key, it in instances.items() if due and not it["completedAt"] and is_held(key)}
+
+    def cancel_waiting_parents(self, instances):
+        """A handler that cannot know all steps never completes, so its parent would wait for ever."""
+        for parent in sorted(self.waiting_parents(instances)):
+            with contextlib.suppress(Refused):
+                self.hub.call("POST", parent, "/cancel")
+                self.note(f"cancel_waiting_parent {parent}")
 
     def end_long_grace(self, instance):
         ending = instance.get("ending", {})

@@ -181,9 +181,10 @@ class FamilyCase(LedgerCase):
         return instances
 
     def is_at_rest(self):
-        """Whether all instances have ended, apart from those that may wait for an approval."""
+        """Whether all instances have ended, apart from those that may wait for an approval or for an unfinished compensation."""
         waiting = [] if self.is_approved else [self.id_of(it) for it in tree_of(self.order) if names_in(it, ["approval"])]
         instances = self.poll()
+        waiting += self.waiting_parents(instances)
         if all(it["completedAt"] or key in waiting for key, it in instances.items()):
             # A list reads one partition after the other, and a start can be on its way.
             time.sleep(0.1)
@@ -311,8 +312,10 @@ class FamilyCase(LedgerCase):
         terminate = "/terminate", {"output": STOP_REASON, "recursive": self.random.random() < 0.5}
         path, body = self.random.choice([cancel, terminate])
         self.checker.stopped.add(instance)
+        before = self.hub.find(instance)
         with contextlib.suppress(Refused):
             self.hub.call("POST", instance, path, body)
+            self.checker.note_stopped_failure(before, self.hub.find(instance))
             self.note(f"stop_part {instance} {path} {body}")
 
     def terminate_handler(self, _):

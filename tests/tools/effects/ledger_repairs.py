@@ -15,11 +15,10 @@ from collections import Counter
 
 from checker import require
 from hub import Refused
-from ledger import HANDLER, Key, LedgerCase, effective_keys, run_of
+from ledger import HANDLER, STOPPED, Key, LedgerCase, effective_keys, run_of
 
 JOB_DELAY_SECONDS = 10
 ORDER = "purchase"
-STOPPED = ("failed", "terminated")
 UNDOING_STEPS = ("refund", "release")
 
 
@@ -40,6 +39,7 @@ class RepairCase(LedgerCase):
         for handler in self.stopped_handlers():
             self.repair_handler(handler, "restart")
         self.settle()
+        self.wait(self.has_ended, lambda: (6, "a parent still waits"))
         self.note_shipments()
         self.check_fees()
         self.wait(self.is_free, lambda: (6, "a permit is left"))
@@ -99,7 +99,8 @@ class RepairCase(LedgerCase):
 
     def active(self):
         instances = self.hub.instances()
-        active = [it for it in instances.values() if not it["completedAt"]]
+        waiting = self.waiting_parents(instances)
+        active = [it for key, it in instances.items() if not it["completedAt"] and key not in waiting]
         if active and self.has_retries:
             self.resend()
         if self.hub.has_kills:
@@ -117,6 +118,11 @@ class RepairCase(LedgerCase):
             # A list reads one partition after the other, and a start can be on its way.
             time.sleep(0.1)
             return self.hub.instances() == instances
+
+    def has_ended(self):
+        instances = self.hub.instances()
+        self.cancel_waiting_parents(instances)
+        return self.has_settled() and all(it["completedAt"] for it in self.hub.instances().values())
 
     def named(self, name):
         """The retention can delete an instance just after the list."""
@@ -141,8 +147,9 @@ class RepairCase(LedgerCase):
             actions += [self.purge_order, self.stop_one]
         elif order:
             actions += [self.stop_one] * 2 + [self.terminate_handler] * 4
+            actions += [self.repair_one_handler] * 4 * bool(self.due())
         if self.may_excuse:
-            actions += [self.start_anew] + [self.waive, self.waive, self.waive, self.purge_handler] * (status in (*STOPPED, "deleted"))
+            actions += [self.start_anew] + [self.waive, self.waive, self.waive, self.purge_handler] * (status in (*STOPPED, "deleted") or bool(self.due()))
         if self.runs_once:
             actions += [self.start_anew, self.restart_order] * 2
         self.random.choice(actions)()
@@ -206,9 +213,11 @@ class RepairCase(LedgerCase):
             return
         replace = [*STOPPED, *["pending", "running", "completed"] * self.runs_once]
         unfinished = {run_of(it) for it in self.named(HANDLER) if it["status"] != "completed"}
-        self.twice("start_anew", self.root, functools.partial(self.hub.call, "PUT", self.root, body=self.new_start(replace)))
+        must_be_refused = order and order.get("ending", {}).get("handlerInstanceId") in self.due()
+        is_accepted = self.twice("start_anew", self.root, functools.partial(self.hub.call, "PUT", self.root, body=self.new_start(replace)))
+        require(not (is_accepted and must_be_refused), 10, "a start has replaced an order with an unfinished compensation")
         self.order_count += not order
-        if not order or not self.runs_once:
+        if is_accepted and (not order or not self.runs_once):
             self.excused |= unfinished
 
     def terminate_handler(self):
@@ -248,9 +257,6 @@ class RepairCase(LedgerCase):
     def purge_order(self):
         self.note_shipments()
         self.twice("purge_order", self.root, lambda: self.hub.call("DELETE", self.root))
-
-    def due(self):
-        return {it["instanceId"] for it in self.hub.read_all("/orchestrations", q="due:yes")}
 
     def expire(self):
         """Lets the retention delete what it may. Nothing must run meanwhile, or a shipment could expire unseen."""
