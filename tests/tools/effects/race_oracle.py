@@ -214,8 +214,8 @@ class Oracle:
         repairs = self.repairs_before(attempt)
         answer = self.answers.get(self.predecessor(attempt))
         if repairs and answer and answer.error and answer.at < repairs[-1].at:
-            return any(attempt.name in it.steps("repeats", "sentAgain") for it in repairs)
-        return any(attempt.name in it.steps("sentAgain") and mentions(it.repeats(), attempt.name) for it in repairs)
+            return any(attempt.name in it.steps("repeats", "repeatsUnknown", "sentAgain") for it in repairs)
+        return any(attempt.name in it.steps("repeatsUnknown", "sentAgain") and mentions(it.repeats(), attempt.name) for it in repairs)
 
     def is_new_start_named(self, attempt):
         """A step that has succeeded in the run before needs a sentence, if a repair has begun the new run."""
