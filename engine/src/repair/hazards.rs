@@ -35,6 +35,9 @@ pub struct Hazards {
     /// The ancestor whose undoing has included the repaired child. Empty if there is none.
     #[prost(string, tag = "9")]
     pub undone_with: String,
+    /// An orchestration that goes on, although it was cancelled or terminated after its failure. Empty if there is none.
+    #[prost(string, tag = "10")]
+    pub late_stop: String,
 }
 
 impl Hazards {
@@ -61,6 +64,7 @@ impl Hazards {
             }),
             handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
             has_deadline: false,
+            late_stop: record.late_stop.map(|_| history.instance.clone()).unwrap_or_default(),
             undone_with: record.undone_with.clone(),
             kept_events: steps(history, |number, step| {
                 before_reset(number) && step.kind == StepKind::EventReceived
@@ -90,6 +94,9 @@ impl Hazards {
         self.handlers.extend(other.handlers);
         if self.undone_with.is_empty() {
             self.undone_with = other.undone_with;
+        }
+        if self.late_stop.is_empty() {
+            self.late_stop = other.late_stop;
         }
         self.has_deadline |= other.has_deadline;
         for (own, other) in [

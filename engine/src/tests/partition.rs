@@ -6,7 +6,7 @@ use bytes::Bytes;
 use durahub_proto::wire;
 
 use super::SECOND;
-use super::builders::{complete_turn, decode_event, key, raise_event, start, task_id};
+use super::builders::{decode_event, key, raise_event, start, task_id};
 use crate::command::{self, TurnId};
 use crate::repair::StepRef;
 use crate::state::long_keys::ID_BYTES;
@@ -112,6 +112,8 @@ pub(crate) struct TestPartition {
     pub(crate) limits: InstanceSizes,
     /// The command set that the next command states. With 0, the engine behaves as for a command of an older version.
     pub(crate) command_set: u32,
+    /// Whether the next turn comes from a worker that reports an end while a step is open.
+    pub(crate) reports_ends: bool,
 }
 
 impl Default for TestPartition {
@@ -124,6 +126,7 @@ impl Default for TestPartition {
             now: SECOND,
             limits,
             command_set: command::COMMAND_SET,
+            reports_ends: false,
         }
     }
 }
@@ -173,7 +176,15 @@ impl TestPartition {
         turn: &TurnId,
         actions: Vec<wire::OrchestratorAction>,
     ) -> Outcome {
-        self.propose(complete_turn(turn.clone(), actions))
+        let (turn, reports_ends) = (turn.clone(), self.reports_ends);
+        let complete = command::CompleteTurn {
+            turn,
+            actions,
+            reports_ends,
+            merges_history: true,
+            ..Default::default()
+        };
+        self.propose(Command::CompleteTurn(complete))
     }
 
     pub(crate) fn complete_activity(&mut self, item: &ActionKey, result: &str) -> Outcome {

@@ -34,7 +34,7 @@ impl Api {
         let (status, HandlerRef { instance: handler, is_waived, .. }) = (known.status(), known);
         if !is_terminal(status) {
             return Err(ErrorReason::InstanceNotEnded.error(format!(
-                "the handler {handler} has not ended; wait for it, or terminate it"
+                "the handler {handler} has not ended; wait for it, or terminate it with its descendants"
             )));
         }
         if status == OrchestrationStatus::Completed {

@@ -166,6 +166,13 @@ pub(crate) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
     let steps = preview.steps();
     let has = |effect| steps.iter().any(|it| it.effect() == effect);
     let mut warnings = lasting_effects(preview, &steps);
+    if !preview.hazards.late_stop.is_empty() {
+        warnings.insert(0, format!(
+            "{} was cancelled or terminated after its failure, and continues all the same; `durahub instance repair` leaves such \
+             instances stopped",
+            preview.hazards.late_stop
+        ));
+    }
     if !preview.hazards.undone_with.is_empty() {
         warnings.push(format!(
             "the handler of its ancestor {} may have undone the steps that the reset keeps, such as a charge",
@@ -283,8 +290,10 @@ pub(super) fn names(groups: &[StepGroup]) -> String {
 
 /// Returns a text such as `pay (step 3)`, or `ship (2 times, from step 4)`.
 pub(crate) fn step_name(group: &StepGroup) -> String {
-    match group.count {
-        1 => format!("{} (step {})", group.name, group.number),
-        count => format!("{} ({count} times, from step {})", group.name, group.number),
+    match (group.kind(), group.count) {
+        (StepKind::Timer, 1) => format!("the timer of step {}", group.number),
+        (StepKind::Timer, count) => format!("{count} timers from step {} on", group.number),
+        (_, 1) => format!("{} (step {})", group.name, group.number),
+        (_, count) => format!("{} ({count} times, from step {})", group.name, group.number),
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Reason {
     pub(super) remedy: Remedy,
     /// The word for programs.
     pub(super) word: &'static str,
-    /// What has happened. `{}` stands for the steps that are the cause.
+    /// What has happened. `{}` stands for the steps that are the cause, and `{later}` for those after them.
     cause: &'static str,
     advice: &'static str,
 }
@@ -78,14 +78,14 @@ impl Reason {
                 "after the failure, the code has begun {}",
                 "unless that was a compensation, rewind the failed children one by one"),
             Problem::EarlierOpenStep => (Decide, "earlierOpenStep",
-                "later steps have begun while {} had no result, so the code may have given it up",
-                REWIND),
+                "{} had no result when the code began {later}, so the code may have given it up",
+                "if that was no compensation, and your code still waits for the step, rewind the instance, or a failed child alone"),
             Problem::TimedOut if may_be_reset => (Decide, "timedOut",
-                "the timer beside the step has fired or is overdue, and may be its timeout: {}",
+                "a timeout may have passed for the step, because this has fired or is overdue: {}",
                 "--shift-timers gives an overdue timer new time; for a fired one, reset to the step with --shift-timers, unless a \
                  later step has completed"),
             Problem::TimedOut => (Decide, "timedOut",
-                "the timer beside the step has fired or is overdue, and may be its timeout: {}",
+                "a timeout may have passed for the step, because this has fired or is overdue: {}",
                 "--shift-timers gives an overdue timer new time; otherwise, if your code still waits for the step, rewind the \
                  instance, or a failed child alone"),
             Problem::MixedSteps => (Decide, "mixedSteps",
@@ -130,7 +130,7 @@ impl Reason {
                 "find out what it has done"),
             Problem::IdInUse => (Decide, "idInUse",
                 "never started, because another instance had the id",
-                "check whether that instance has done the work"),
+                "check whether that instance has done the work; the preview of the parent's rewind says how the child can start"),
             Problem::ParentWentOn => (Decide, "parentWentOn",
                 "after this child, the parent has begun {}",
                 "if the parent neither retries nor compensates it, rewind this child alone; the parent does not get its result"),
@@ -152,12 +152,17 @@ impl Reason {
 
     /// Returns the text for a group of instances. It names the steps of the first one.
     pub(super) fn explain(&self, verdicts: &[&Verdict]) -> String {
-        let steps = match verdicts.iter().find(|it| !it.causes.is_empty()).map(|it| &it.causes) {
-            // A node of version 0.1.2 names no steps.
-            None => "further steps".to_owned(),
-            Some(causes) if verdicts.len() == 1 => names(causes),
-            Some(causes) => format!("{} (for example in {})", names(causes), causes[0].instance),
+        let example = verdicts.iter().find(|it| !it.causes.is_empty());
+        let (causes, later) =
+            example.map_or((&[][..], &[][..]), |it| (&it.causes, &it.later_steps));
+        // A node of version 0.1.2 names no steps.
+        let names =
+            |steps: &[_]| if steps.is_empty() { "further steps".to_owned() } else { names(steps) };
+        let steps = match causes.first().filter(|_| verdicts.len() > 1) {
+            Some(first) => format!("{} (for example in {})", names(causes), first.instance),
+            None => names(causes),
         };
-        format!("{}; {}", self.cause.replace("{}", &steps), self.advice)
+        let parts = self.cause.split("{}").map(|it| it.replace("{later}", &names(later)));
+        format!("{}; {}", Vec::from_iter(parts).join(&steps), self.advice)
     }
 }

@@ -274,11 +274,15 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
     let mut texts: Vec<_> = (lines.into_iter().filter(|(count, ..)| *count > 0))
         .map(|(count, words, rest)| format!("{count} {}{rest}", words[usize::from(count > 1)]))
         .collect();
-    if let [first, others @ ..] = &plan.without_steps[..] {
-        let more =
-            if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    if let Some(parents) = first_and_count(plan.waiting_parents.iter()) {
         texts.push(format!(
-            "no step of {first}{more} runs again, only the orchestrator, so this helps only if its code was fixed; if a step has \
+            "the code of {parents} gets a child's failure as soon as that compensation has completed; it may retry the child, or \
+             fail and be compensated itself, and the child then does not start over"
+        ));
+    }
+    if let Some(instances) = first_and_count(plan.without_steps.iter()) {
+        texts.push(format!(
+            "no step of {instances} runs again, only the orchestrator, so this helps only if its code was fixed; if a step has \
              returned a wrong result, that step must run again"
         ));
     }
@@ -302,4 +306,10 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
         );
     }
     texts
+}
+
+/// Returns a text such as `order-7 and 2 more`.
+fn first_and_count<'a>(mut ids: impl ExactSizeIterator<Item = &'a String>) -> Option<String> {
+    let first = ids.next()?;
+    Some(if ids.len() == 0 { first.clone() } else { format!("{first} and {} more", ids.len()) })
 }

@@ -70,7 +70,10 @@ pub(super) async fn run(
     }
     options.attempt = Some(preview.attempt);
     let time_limit = if no_wait { Some(Duration::ZERO) } else { wait.timeout };
-    let (result, is_complete) = make_passes(client, request(&options), time_limit).await?;
+    let (mut result, is_complete) = make_passes(client, request(&options), time_limit).await?;
+    if server.output == Output::Table {
+        result.warnings.retain(|it| !preview.warnings.contains(it));
+    }
     output::progress("The result:");
     print(&result, server.output)?;
     if result.is_waiting && !no_wait {

@@ -180,7 +180,7 @@ async fn a_preview_names_a_later_timer_and_a_repair_that_has_forgotten_the_refun
     answer(&mut worker, "a", vec![fail(4, failure("TimeoutError", "late"))]).await;
 
     let reset = line(&server, "instance reset a --to ask --shift-timers --yes").await.code(0).out;
-    assert!(reset.contains("does not move Timer (step 1)"), "{reset}");
+    assert!(reset.contains("does not move the timer of step 1"), "{reset}");
     assert!(!reset.contains("an earlier repair"), "{reset}");
     step(&mut worker, 1, "ask").await;
     preview_has(&server, "reset a --to ask", &["an earlier repair may have forgotten"]).await;

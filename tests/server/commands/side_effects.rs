@@ -172,7 +172,7 @@ async fn a_preview_names_the_options_that_a_rewind_needs() {
     let preview = line(&server, "instance rewind a --dry-run").await.code(0).out;
     let form = page(&server, "rewind?id=a").await;
     for part in [
-        "Timer (step 0) is overdue",
+        "the timer of step 0 is overdue",
         "pay (step 1) has failed, and keeps",
         "--repeat-failed",
         "--shift-timers",

@@ -163,9 +163,13 @@ pub(crate) fn apply(
     append_all(plan, at, &mut record, events);
     continue_steps(plan, at, &mut record, &past, &rewrite, &request);
 
-    if rewrite.end == 0 {
+    let is_start =
+        |index: &usize| matches!(past.event(*index), Some(EventType::ExecutionStarted(_)));
+    if rewrite.turn.is_some()
+        && let Some(index) = (rewrite.end..past.events.len()).find(is_start)
+    {
         // The first turn runs again, and each generation begins with `executionStarted`.
-        let started = copy_event(&past, 1, &record, parent_execution.as_ref());
+        let started = copy_event(&past, index, &record, parent_execution.as_ref());
         plan.add_to_inbox(at, &mut record, started);
     }
     let rewound = wire::ExecutionRewoundEvent {

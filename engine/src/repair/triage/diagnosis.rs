@@ -287,9 +287,12 @@ fn check_use(
     Err((SkipReason::NewSteps, later_steps(history, last, &failed)))
 }
 
-/// Returns the steps after the first of the `failed` ones, or of the children without a result.
+/// Returns the steps after the first of the `failed` ones, or of those that still lack their result.
 fn later_steps(history: &History, last: &LastSteps<'_>, failed: &[usize]) -> Vec<usize> {
-    let open = history.steps.iter().filter(|it| it.child.is_some() && it.last.is_none());
+    let open = history
+        .steps
+        .iter()
+        .filter(|it| it.last.is_none() && (it.child.is_some() || it.is_open_work()));
     let turns = failed.iter().map(|it| &history.steps[*it]).chain(open).map(|it| it.turn);
     turns.min().map_or_else(Vec::new, |turn| last.steps_after(turn).collect())
 }

@@ -1,6 +1,6 @@
 //! What the repair of a family does, and what it leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairFamily;
 use crate::repair::StepGroup;
@@ -26,6 +26,8 @@ pub struct FamilyPlan {
     pub handled_failures: Vec<StepGroup>,
     /// The orchestrations that continue, although no step runs again.
     pub without_steps: Vec<String>,
+    /// The running parents that get the failure of a child as soon as its handler has completed.
+    pub waiting_parents: BTreeSet<String>,
     /// Number of the parents that go on, but keep the failure of a child.
     pub parents_with_failure: u32,
     /// The matches of a job's filter, each with the reason if nothing happens for it.
@@ -56,6 +58,7 @@ impl FamilyPlan {
         }
         self.parents_with_failure += other.parents_with_failure;
         self.without_steps.extend(other.without_steps);
+        self.waiting_parents.extend(other.waiting_parents);
     }
 
     /// Number of the orchestrations that the commands change. A handler counts for its instance.
@@ -78,6 +81,8 @@ pub struct Verdict {
     pub command: Option<usize>,
     /// If it needs a person: the steps, timers or events that are the cause. They can be those of its parent.
     pub causes: Vec<StepGroup>,
+    /// If its own history is the cause: the steps that it has begun after the first one that the repair leaves behind.
+    pub later_steps: Vec<StepGroup>,
     /// Whether its own history is the cause, and has no child. Only then may the advice be a reset.
     pub may_be_reset: bool,
 }

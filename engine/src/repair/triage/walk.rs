@@ -232,6 +232,15 @@ impl<'a> Walk<'a> {
             let is_well = matches!(phase, Some(Phase::Active | Phase::Completed));
             let outcome = self.visit(member, own_gate);
             self.name_causes_in_parent(member, parent, own_gate);
+            let is_handler_rerun = |it: &Verdict| {
+                it.instance == member.id && it.treatment == Treatment::HandlerRunsAgain
+            };
+            if child.is_held
+                && is_running
+                && self.result.verdicts.last().is_some_and(is_handler_rerun)
+            {
+                self.result.waiting_parents.insert(parent.id.clone());
+            }
             let plan = match outcome {
                 Outcome::Plan(plan) => plan,
                 _ if own_gate != Gate::Open => continue,
@@ -333,6 +342,7 @@ impl<'a> Walk<'a> {
         let outcome = self.note(member, Treatment::NeedsPerson(problem), false);
         if let Some(verdict) = self.result.verdicts.last_mut().filter(|_| member.is_chosen) {
             verdict.causes.clone_from(&member.found.causes);
+            verdict.later_steps.clone_from(&member.found.later_steps);
             verdict.may_be_reset = member.children.is_empty() && !member.found.has_completed_child;
         }
         outcome
@@ -346,6 +356,7 @@ impl<'a> Walk<'a> {
             goes_on_later,
             command: None,
             causes,
+            later_steps: Vec::new(),
             may_be_reset: false,
         });
     }

@@ -1,11 +1,14 @@
 //! Tests of the repair of families (S26). The parent `a` has children with the name `C`.
 
+use OrchestrationStatus::Pending;
+
 use super::*;
-use crate::command::FireTimers;
+use crate::command::{COMMAND_SET, Feature, RepairOptions};
 use crate::read::Query as _;
 use crate::repair::Problem::*;
 use crate::repair::Treatment::{self, *};
 use crate::repair::{Family, FamilyPlan, FamilyRequest, History};
+use crate::state::InstanceKey;
 use crate::tests::repairs::partition::{child, fail, lock};
 use crate::view::View;
 
@@ -23,23 +26,24 @@ pub(crate) fn plan_family<'a>(
     family.plan()
 }
 
-fn request(line: &[&str], starts_over: bool, attempt: i64) -> FamilyRequest {
+pub(super) fn request(line: &[&str], starts_over: bool, attempt: i64) -> FamilyRequest {
     let line = line.iter().map(|it| (*it).to_owned()).collect();
-    FamilyRequest { hub: HUB, line, starts_over, attempt, ..Default::default() }
+    let options = RepairOptions { has_repair_turn: true, ..Default::default() };
+    FamilyRequest { hub: HUB, line, starts_over, attempt, options, ..Default::default() }
 }
 
 impl TestPartition {
-    fn with_children(ids: &[&str]) -> TestPartition {
+    pub(super) fn with_children(ids: &[&str]) -> TestPartition {
         let mut partition = with_handler("c", true);
         partition.answer("a", (1..).zip(ids).map(|(number, id)| child(number, id)).collect());
         partition
     }
 
-    fn plan_pass(&self, request: FamilyRequest) -> FamilyPlan {
+    pub(super) fn plan_pass(&self, request: FamilyRequest) -> FamilyPlan {
         plan_family(request, |_| &self.rows)
     }
 
-    fn execute(&mut self, plan: FamilyPlan) {
+    pub(super) fn execute(&mut self, plan: FamilyPlan) {
         for command in plan.commands {
             assert!(self.propose(Command::RepairFamily(command)).is_ok());
         }
@@ -48,16 +52,25 @@ impl TestPartition {
 
     /// Makes a pass, and checks what it does to each instance.
     #[track_caller]
-    fn pass(&mut self, request: FamilyRequest, expected: &[(&str, Treatment)]) {
+    pub(super) fn pass(&mut self, request: FamilyRequest, expected: &[(&str, Treatment)]) {
         let plan = self.plan_pass(request);
         let verdicts: Vec<_> =
             plan.verdicts.iter().map(|it| (&*it.instance, it.treatment)).collect();
         assert_eq!(verdicts, expected);
         self.execute(plan);
+        self.await_children();
+    }
+
+    /// Takes the turn after a repair in each parent. Its code only waits for its children, so they go on.
+    fn await_children(&mut self) {
+        let is_parent = |(_, it): &(InstanceKey, InstanceRecord)| it.has_deferred_children;
+        while let Some((at, _)) = INSTANCES.with(()).rows(&self.rows).into_iter().find(is_parent) {
+            self.answer(&at.instance, Vec::new());
+        }
     }
 
     /// The instance fails in its first step, and its handler finds nothing to undo.
-    fn fail_early(&mut self, instance: &str) {
+    pub(super) fn fail_early(&mut self, instance: &str) {
         let step = self.begin_activity(instance, 1);
         self.fail_activity(&step);
         self.answer(instance, vec![fail("TaskFailedError")]);
@@ -65,12 +78,12 @@ impl TestPartition {
         self.answer(&handler, end(Completed));
     }
 
-    fn fail_and_refund(&mut self, instance: &str) {
+    pub(super) fn fail_and_refund(&mut self, instance: &str) {
         self.leave_due(instance, true, Completed);
     }
 
     /// The numbers of the failures and results of children in the history and the inbox of `a`.
-    fn child_ends(&self) -> (usize, usize) {
+    pub(super) fn child_ends(&self) -> (usize, usize) {
         let history = History::read(&self.rows, &key("a"), &self.record("a"));
         let ended = history.steps.iter().filter(|it| it.child.is_some() && it.last.is_some());
         let (failed, completed): (Vec<_>, Vec<_>) =
@@ -100,8 +113,11 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
             ("undone", IsUndone),
             ("a", Continues),
         ];
+        let waiting = partition.plan_pass(request(&["a"], false, 1)).waiting_parents;
+        assert_eq!(waiting.contains("a"), parent != "failed");
         partition.pass(request(&["a"], false, 1), &first);
-        assert_eq!(partition.child_ends(), (2, 1), "{parent}");
+        // The parent has never got the failure of `due`.
+        assert_eq!(partition.child_ends(), (1, 1), "{parent}");
         let second = [("due", Waits), ("undone", StartsOver), ("a", Continues)];
         partition.pass(request(&["a"], true, 2), &second);
         partition.answer(&handler, end(Completed));
@@ -136,14 +152,15 @@ fn a_failed_parent_goes_on_once_when_all_its_children_are_ready() {
 
 #[test]
 fn a_repeated_step_of_the_parent_is_no_compensation_for_the_failure_that_it_keeps() {
-    let mut partition = TestPartition::with_children(&["one", "two"]);
-    let own = partition.begin_activity("a", 3);
-    partition.fail_activity(&own);
+    let mut partition = with_handler("c", true);
+    let own = partition.answer("a", vec![child(1, "one"), child(2, "two"), schedule_activity(3)]);
+    partition.fail_activity(&own.ready_activities()[0]);
     partition.fail_early("one");
     partition.fail_early("two");
     partition.answer("a", vec![fail("TaskFailedError")]);
-    partition.pass(request(&["a", "one"], false, 1), &[("one", Continues), ("a", Continues)]);
+    partition.execute(partition.plan_pass(request(&["a", "one"], false, 1)));
     partition.begin_activity("a", 3);
+    assert_eq!(["one", "two"].map(|it| partition.record(it).status()), [Running, Failed]);
     partition.answer("a", vec![fail("TaskFailedError")]);
     partition.pass(request(&["a", "two"], false, 2), &[("two", Continues), ("a", Continues)]);
 }
@@ -163,19 +180,35 @@ fn no_parent_goes_on_whose_next_failure_would_cancel_the_repaired_child() {
 }
 
 #[test]
-fn a_timer_or_an_event_that_has_lost_against_the_failure_does_not_win_afterwards() {
-    for is_timer in [true, false] {
-        let mut partition = TestPartition::upgraded();
-        let due = partition.now + 9 * SECOND;
-        partition.answer("a", vec![child(1, "c"), timer(2, due)]);
+fn a_timer_that_has_lost_against_the_failure_does_not_win_afterwards() {
+    let mut partition = with_handler("none", true);
+    let due = partition.now + 9 * SECOND;
+    partition.answer("a", vec![child(1, "c"), timer(2, due)]);
+    partition.answer("c", end(Failed));
+    partition.answer("a", Vec::new());
+    partition.now = due;
+    partition.fire_timers();
+    partition.answer("a", Vec::new());
+    partition.pass(request(&["a"], false, 1), &[("c", NeedsPerson(TimedOut))]);
+}
+
+#[test]
+fn after_an_event_the_code_decides_whether_its_child_goes_on() {
+    for (reports_ends, gives_up, status) in
+        [(true, false, Running), (true, true, Failed), (false, false, Failed)]
+    {
+        let mut partition = TestPartition { reports_ends, ..TestPartition::upgraded() };
+        partition.answer("a", vec![child(1, "c")]);
         partition.answer("c", end(Failed));
         partition.answer("a", Vec::new());
-        if is_timer {
-            partition.now = due;
-            partition.propose(Command::FireTimers(FireTimers { up_to: due }));
-        }
-        partition.answer("a", Vec::new());
-        partition.pass(request(&["a"], false, 1), &[("c", NeedsPerson(ParentWentOn))]);
+        partition.raise_event("a", "cancel");
+        let plan = partition.plan_pass(request(&["a"], false, 1));
+        assert_eq!(plan.verdicts[0].treatment == NeedsPerson(MayHaveEnded), !reports_ends);
+        partition.execute(plan);
+        assert_eq!(partition.record("c").status(), Failed, "the child waits for the turn");
+        partition.answer("a", Vec::from_iter(gives_up.then(|| schedule_activity(2))));
+        assert_eq!(partition.record("c").status(), status);
+        assert_eq!(partition.child_ends().0, usize::from(status == Failed));
     }
 }
 
@@ -230,10 +263,9 @@ fn a_parent_that_cannot_take_the_failure_back_leaves_the_child_to_a_person() {
         (true, vec![lock(3)], ParentIsBusy),
     ];
     for (is_before_failure, actions, problem) in cases {
-        let mut partition = TestPartition::with_children(&["early", "other"]);
-        if is_before_failure {
-            partition.answer("a", actions.clone());
-        }
+        let mut partition = with_handler("c", true);
+        let beside = if is_before_failure { actions.clone() } else { Vec::new() };
+        partition.answer("a", [vec![child(1, "early"), child(2, "other")], beside].concat());
         partition.fail_early("early");
         if !is_before_failure {
             partition.answer("a", actions);
@@ -257,7 +289,7 @@ fn an_outdated_plan_starts_nothing() {
     for change in ["purge", "handler", "timer"] {
         let mut partition = TestPartition::with_children(&["undone"]);
         partition.fail_and_refund("undone");
-        let mut plan = partition.plan_pass(request(&["a"], true, 1));
+        let plan = partition.plan_pass(request(&["a"], true, 1));
         match change {
             "purge" => assert!(partition.try_purge("undone", false)),
             "handler" => {
@@ -267,11 +299,11 @@ fn an_outdated_plan_starts_nothing() {
             _ => drop(partition.answer("a", vec![timer(2, i64::MAX / 2)])),
         }
         partition.settle();
-        let is_accepted = partition.propose(Command::RepairFamily(plan.commands.remove(0))).is_ok();
-        partition.settle();
-        assert_eq!(is_accepted, change != "timer");
+        partition.execute(plan);
+        partition.await_children();
         assert!(read::head(&partition.rows, &key("undone")).is_none_or(|it| it.is_terminal()));
-        assert_eq!(partition.child_ends(), (1, 0), "{change}");
+        // The parent waits for the restarted handler.
+        assert_eq!(partition.child_ends(), (usize::from(change != "handler"), 0), "{change}");
     }
 }
 
@@ -304,9 +336,9 @@ fn a_waiver_a_compensation_and_other_handlers_need_a_person() {
     saga.fail_activity(&ship);
     saga.answer("a", vec![timer(2, 1), child(3, "refund")]);
     saga.answer("refund", end(Completed));
-    saga.answer("a", vec![fail("OrderFailed")]);
+    saga.answer("a", vec![fail("TaskFailedError")]);
     for (mut partition, problem) in [
-        (waived, Waived),
+        (waived, WaivedBeforeStep),
         (terminated, HandlerTerminated),
         (other, OtherHandler),
         (saga, Compensated),
@@ -324,8 +356,8 @@ fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
         let refund = partition.begin_activity(&handler, 1);
         partition.fail_activity(&refund);
         if goes_on_after_failure {
-            partition.answer(&handler, vec![child(2, "release")]);
-            partition.answer("release", end(Completed));
+            partition.answer(&handler, vec![call(2)]);
+            partition.run_batch("@e@1", "2");
         }
         partition.answer(&handler, vec![fail("RuntimeError")]);
         partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
@@ -351,28 +383,40 @@ fn a_handler_that_refuses_a_rewound_instance_does_not_block_it() {
 }
 
 #[test]
-fn a_child_gets_the_place_of_the_retries_that_its_due_undoing_has_refused() {
-    for has_seen_refusal in [true, false] {
-        let mut partition = TestPartition::with_children(&["c"]);
-        let handler = partition.leave_due("c", true, Failed);
-        if has_seen_refusal {
-            partition.answer("a", vec![child(2, "c")]);
-            partition.answer("a", vec![fail("TaskFailedError")]);
-        } else {
-            partition.answer("a", vec![child(2, "c"), fail("KeyError")]);
-        }
-        let first = [("c", HandlerRunsAgain), ("a", FollowsChildren)];
-        partition.pass(request(&["a"], true, 1), &first);
-        partition.answer(&handler, end(Completed));
-        partition.pass(request(&["a"], true, 1), &[("c", StartsOver), ("a", Continues)]);
-        partition.answer("c", end(Completed));
-        assert_eq!(partition.child_ends(), (1, 1));
-    }
+fn no_handler_starts_over_that_would_repeat_a_completed_child() {
+    let mut partition = with_handler("n", true);
+    partition.answer("a", end(Failed));
+    let handler = partition.handler_of("a");
+    let refund = partition.begin_activity(&handler, 1);
+    partition.fail_activity(&refund);
+    partition.answer(&handler, vec![child(2, "release")]);
+    partition.answer("release", end(Completed));
+    partition.answer(&handler, vec![fail("RuntimeError")]);
+    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(HandlerHasCompletedChild))]);
+}
+
+/// Version 0.1.2 has given the parent the failure at once, and has then refused its retries.
+#[test]
+fn a_parent_whose_retry_was_refused_is_rewound_after_the_compensation() {
+    let mut partition = TestPartition::with_children(&["c"]);
+    partition.command_set = Feature::AwaitedCompensations.command_set() - 1;
+    let handler = partition.leave_due("c", true, Failed);
+    partition.answer("a", vec![child(2, "c")]);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+    partition.command_set = COMMAND_SET;
+    let first = [("c", HandlerRunsAgain), ("c", NeedsPerson(IdInUse)), ("a", FollowsChildren)];
+    partition.pass(request(&["a"], true, 1), &first);
+    partition.answer(&handler, end(Completed));
+    partition.try_repair(None).unwrap();
+    partition.answer("a", Vec::new());
+    assert_eq!(partition.record("c").status(), Pending);
+    partition.answer("c", end(Completed));
+    assert_eq!(partition.child_ends(), (1, 1));
 }
 
 #[test]
 fn a_running_parent_keeps_its_deadline_its_timers_and_its_unread_events() {
-    let mut partition = TestPartition::default();
+    let mut partition = TestPartition { reports_ends: true, ..Default::default() };
     partition.change_rules(|rules| rules.deadlines.extend([("n".into(), 500_000)]));
     partition.start(start_request("a"));
     partition.answer("a", vec![child(1, "c"), timer(2, i64::MAX / 2)]);
@@ -381,7 +425,7 @@ fn a_running_parent_keeps_its_deadline_its_timers_and_its_unread_events() {
     partition.raise_event("a", "approval");
     let before = partition.record("a");
     partition.now += 100 * SECOND;
-    partition.pass(request(&["a"], false, 1), &[("c", Continues), ("a", Continues)]);
+    partition.execute(partition.plan_pass(request(&["a"], false, 1)));
     let after = partition.record("a");
     assert!(before.deadline.is_some() && before.generation != after.generation);
     assert_eq!((after.deadline, after.raised_events, after.pending), (before.deadline, 1, 2));

@@ -4,11 +4,14 @@ mod deadlines;
 mod descendants;
 pub(super) mod families;
 mod inputs;
+mod late_requests;
 mod once;
 mod races;
+mod repair_turns;
 mod replacements;
 mod unawaited;
 mod undoing;
+mod waiting_parents;
 mod waivers;
 
 use OrchestrationStatus::{Completed, ContinuedAsNew, Failed, Running, Terminated};
@@ -38,7 +41,7 @@ fn with_steps(
 
 /// The orchestration `a` has the name `N`, and its descendants have the name `C`. Those in `pattern` have the handler `undo`.
 fn with_handler(pattern: &str, undoes: bool) -> TestPartition {
-    let mut partition = TestPartition::upgraded();
+    let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
     partition.change_rules(|rules| {
         rules.on_cancel.insert(pattern.into(), "undo".into());
         rules.on_failure.insert(pattern.into(), "undo".into());

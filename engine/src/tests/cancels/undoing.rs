@@ -57,6 +57,8 @@ fn each_kind_of_end_awaits_the_steps_and_then_any_end_of_the_handler() {
 
         let force =
             command::ForceTerminate { hub: HUB, instances: vec!["a".into()], ..Default::default() };
+        // Only after a failure does a termination say something new.
+        assert_eq!(partition.propose(terminate("a", None, true)).has_changes(), cause == "failed");
         for command in
             [terminate("a", None, true), suspend("a", None), Command::ForceTerminate(force)]
         {

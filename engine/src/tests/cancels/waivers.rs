@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::{Feature, Purge, PurgeTarget, Repair, Restart, Revision, Waive};
 use crate::repair::StepRef;
-use crate::tests::repairs::partition::child;
+use crate::tests::repairs::partition::{child, fail};
 
 const BEFORE_WAIVERS: u32 = Feature::Waivers.command_set() - 1;
 
@@ -17,7 +17,7 @@ impl TestPartition {
     ) -> String {
         let charge = self.begin_activity(instance, 1);
         self.complete_activity(&charge, "");
-        self.answer(instance, end(Failed));
+        self.answer(instance, vec![fail("Declined")]);
         let handler = self.handler_of(instance);
         if has_step {
             let refund = self.begin_activity(&handler, 1);
@@ -122,7 +122,7 @@ fn a_restarted_handler_is_still_due_after_its_rule_has_gone() {
 }
 
 #[test]
-fn a_retry_of_the_parent_fails_until_the_waiver_and_a_client_may_use_the_id() {
+fn neither_the_parent_nor_a_client_can_use_the_id_before_the_waiver() {
     let mut partition = with_handler("c", true);
     partition.answer("a", vec![child(1, "c")]);
     let handler = partition.leave_due("c", true, Failed);
@@ -137,6 +137,10 @@ fn a_retry_of_the_parent_fails_until_the_waiver_and_a_client_may_use_the_id() {
     partition.waive(&handler, "c");
     partition.answer("a", vec![child(3, "c")]);
     let second = partition.leave_due("c", true, Failed);
+    let refusal = partition.start(start_request("c")).result;
+    assert!(matches!(refusal, Err(Rejection::UnfinishedCompensation { .. })), "{refusal:?}");
+
+    partition.command_set = Feature::AwaitedCompensations.command_set() - 1;
     assert!(partition.start(start_request("c")).is_ok());
     assert!(!partition.try_purge(&second, true), "the old handler stays due");
 }

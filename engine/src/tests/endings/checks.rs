@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::EndingSimulation;
-use crate::InstanceRecord;
 use crate::command::Feature;
 use crate::state::Phase;
+use crate::tests::builders::key;
 use crate::tests::index_checks::check_retries;
+use crate::{InstanceRecord, read};
 
 impl EndingSimulation {
     /// Compares each record with that of the last check.
@@ -30,6 +31,7 @@ impl EndingSimulation {
             if old.generation == new.generation {
                 check_generation(instance, old, new, &self.state.have_ended);
                 self.count_changes(old, new);
+                self.check_held_failures(instance, new);
             } else if new.is_rewound() {
                 self.counts.add("repair", 1);
             }
@@ -48,6 +50,7 @@ impl EndingSimulation {
             self.counts.add("start over", u64::from(!new.is_rewound() && !new.is_handler()));
             let is_wanted_end = matches!(old.phase(), Phase::Completed | Phase::Terminated);
             assert!(!is_wanted_end, "a repair has changed {instance} after its end (S26)");
+            assert_eq!(old.late_stop, None, "a repair has continued the stopped {instance} (S27)");
         }
         assert!(!(old.is_waived && new.is_handler()), "the waived {instance} runs again (S24)");
         // A reset continues the orchestration, and keeps its time of creation.
@@ -56,7 +59,17 @@ impl EndingSimulation {
         assert!(!(runs_once && is_replaced), "{instance} has run twice (S25)");
     }
 
+    /// Only a parent whose code can still retry a child waits for its compensation.
+    fn check_held_failures(&mut self, instance: &str, record: &InstanceRecord) {
+        let children = read::children(self.rows_of(instance), &key(instance), record.generation);
+        let is_waiting = children.iter().any(|(_, it)| it.held_failure.is_some());
+        self.counts.add("waiting parent", u64::from(is_waiting));
+        let is_stopping = matches!(record.phase(), Phase::Cancelling | Phase::Stopping);
+        assert!(!(is_waiting && is_stopping), "the stopped {instance} waits for a child (S28)");
+    }
+
     fn count_changes(&mut self, old: &InstanceRecord, new: &InstanceRecord) {
+        self.counts.add("late stop", u64::from(old.late_stop != new.late_stop));
         if let (None, Some(cancel)) = (&old.cancel, new.requested_cancel()) {
             self.counts.add(if cancel.request.is_deadline { "deadline" } else { "cancel" }, 1);
         }

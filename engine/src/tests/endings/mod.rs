@@ -44,6 +44,8 @@ fn every_orchestration_ends_in_the_right_order() {
         ("waiver", 10),
         ("family repair", 50),
         ("start over", 5),
+        ("late stop", 20),
+        ("waiting parent", 5),
     ];
     run_cases("DURAHUB_ENDINGS_SEED", 450, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));

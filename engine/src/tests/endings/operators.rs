@@ -39,7 +39,11 @@ impl EndingSimulation {
         let request = FamilyRequest {
             hub: HUB,
             line: vec![self.random_instance()],
-            options: RepairOptions { defers_children: self.random.one_in(2), ..Default::default() },
+            options: RepairOptions {
+                defers_children: self.random.one_in(2),
+                has_repair_turn: self.has(Feature::RepairTurns),
+                ..Default::default()
+            },
             starts_over: !self.random.one_in(4),
             attempt: self.now + *self.random.pick(&[1, 1, 1, -30 * SECOND]),
             now: self.now,
@@ -65,6 +69,7 @@ impl EndingSimulation {
         let options = RepairOptions {
             repeats_failed: self.random.one_in(2),
             defers_children: self.random.one_in(2),
+            has_repair_turn: self.has(Feature::RepairTurns),
             ..Default::default()
         };
         let (at, plan) = (key(&instance), self.random_plan(&instance, 3));
@@ -211,6 +216,7 @@ impl EndingSimulation {
             request,
             start,
             only_if_missing,
+            is_kept_after_end: self.has(Feature::LateRequests) && self.random.one_in(2),
             ..Default::default()
         })
     }

@@ -66,6 +66,7 @@ impl EndingSimulation {
                 actions: self.random_actions(&instance, is_terminated),
                 merges_history: self.has(Feature::MergedHistory),
                 keeps_activities: self.has(Feature::UnawaitedActivities) && self.random.one_in(2),
+                reports_ends: self.has(Feature::RepairTurns) && !self.random.one_in(3),
                 ..Default::default()
             }),
         };

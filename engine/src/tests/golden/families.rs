@@ -27,6 +27,7 @@ pub(super) fn records() -> Vec<Entry> {
         has_handled_failure: true,
         steps: vec![StepGroup::default()],
         earlier_steps: vec![StepGroup::default()],
+        ..Default::default()
     };
     let child = DiagnosedChild {
         instance: "a".into(),

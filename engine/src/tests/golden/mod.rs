@@ -27,6 +27,7 @@ mod permits;
 mod queries;
 mod records;
 mod repair_options;
+mod repair_turns;
 mod repairs;
 mod requests;
 mod retries;
@@ -113,6 +114,8 @@ fn tables() -> Vec<Entry> {
         retries::records(),
         waivers::records(),
         families::records(),
+        repair_turns::records(),
+        repair_turns::late_requests(),
     ];
     tables.into_iter().flatten().collect()
 }

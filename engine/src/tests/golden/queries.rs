@@ -111,15 +111,12 @@ fn tree_node_ref() -> TreeNodeRef {
 
 fn tree_node() -> TreeNode {
     TreeNode {
-        has_work_to_drop: false,
-        due_handler: None,
-        earlier: None,
-        parent: None,
         target: target(),
         ended: true,
         children: vec![tree_node_ref()],
         more: Some(5),
         terminating: true,
+        ..Default::default()
     }
 }
 

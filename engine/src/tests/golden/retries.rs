@@ -35,7 +35,10 @@ pub(super) fn records() -> Vec<Entry> {
         record(InstanceRecord { overtaken_tasks: vec![1], ..Default::default() }, &["c2070101"]),
         record(CompleteActivity { retry_for: Some(6), ..Default::default() }, &["0a00 3006"]),
         record(EventExtension { attempts: 2, ..Default::default() }, &["98b51802"]),
-        record(RetryProgress { failures: 1, since: 2, next_attempt: Some(3) }, &["0801 1002 1803"]),
+        record(
+            RetryProgress { failures: 1, since: 2, next_attempt: Some(3), is_held: false },
+            &["0801 1002 1803"],
+        ),
         record(RetriedActivity { task_id: 1, ..Default::default() }, &["0801 1200 1a00"]),
         record(RetriedStep { progress: set(), ..Default::default() }, &["1200 1a00"]),
         record(OpenSteps { retries: retries(), ..Default::default() }, &["5a0412001a00"]),

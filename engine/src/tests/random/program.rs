@@ -158,7 +158,10 @@ impl Program {
         match self.instances.get_mut(name) {
             None => assert!(matches!(outcome.result, Err(Rejection::NotFound { .. })), "R2.44"),
             Some(instance) if instance.has_ended() => {
-                assert!(outcome.is_ok() && !outcome.has_changes(), "R2.43");
+                let is_kept = self.partition.command_set
+                    >= command::Feature::LateRequests.command_set()
+                    && self.partition.state(name).orchestration_status() != Status::Completed;
+                assert!(outcome.is_ok() && outcome.has_changes() == is_kept, "R2.43");
             }
             Some(instance) => instance.raised.push_back(label),
         }

@@ -130,7 +130,7 @@ fn a_purge_and_a_restart_delete_the_kept_events() {
 
 /// R4.24, R4.29.
 #[test]
-fn a_failed_orchestration_keeps_late_results_and_the_events_of_its_children() {
+fn a_failed_orchestration_keeps_late_results_and_events() {
     let mut partition = TestPartition::upgraded();
     partition.answer("a", vec![child(1, "c")]);
     let last =
@@ -140,7 +140,10 @@ fn a_failed_orchestration_keeps_late_results_and_the_events_of_its_children() {
     partition.raise_event("a", "from a client");
 
     assert_eq!(partition.try_repair(None), Ok(Vec::new()));
-    assert_eq!(partition.news(), ["TaskCompleted#-1(2) \"7\"", "EventRaised#-1 price"]);
+    assert_eq!(
+        partition.news(),
+        ["TaskCompleted#-1(2) \"7\"", "EventRaised#-1 price", "EventRaised#-1 from a client"]
+    );
 }
 
 #[test]

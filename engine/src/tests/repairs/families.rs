@@ -8,7 +8,7 @@ use durahub_proto::wire::OrchestrationStatus::{
 use super::number;
 use super::partition::*;
 use crate::Command;
-use crate::command::{Purge, PurgeTarget, RepairOptions};
+use crate::command::{COMMAND_SET, Feature, Purge, PurgeTarget, RepairOptions};
 use crate::read::{GetParent, Query as _};
 use crate::repair::StepEffect;
 use crate::state::SkipReason;
@@ -164,14 +164,14 @@ fn a_parent_needs_a_child_only_while_a_rewind_could_use_it() {
         partition.answer("a", vec![action(2, complete(end))]);
         assert_eq!(is_needed(&partition), expected, "{end:?}");
     }
-    for has_parent_failed in [false, true] {
-        let mut partition = with_child();
+    // Version 0.1.2 has not kept the result of a child for a failed parent.
+    let before_kept_results = Feature::LateRequests.command_set() - 1;
+    for (has_parent_failed, command_set, lacks_result) in
+        [(false, COMMAND_SET, false), (true, COMMAND_SET, false), (true, before_kept_results, true)]
+    {
+        let mut partition = TestPartition { command_set, ..with_child() };
         partition.answer("a", Vec::from_iter(has_parent_failed.then(|| fail("KeyError"))));
         partition.answer("c", vec![action(1, complete(Completed))]);
-        assert_eq!(
-            is_needed(&partition),
-            has_parent_failed,
-            "only a failed parent lacks the result"
-        );
+        assert_eq!(is_needed(&partition), lacks_result, "{has_parent_failed} {command_set}");
     }
 }

@@ -136,7 +136,7 @@ impl TestPartition {
     }
 
     /// Returns the new events of the next turn of `a`, as the test scripts show them.
-    pub(super) fn news(&self) -> Vec<String> {
+    pub(crate) fn news(&self) -> Vec<String> {
         self.next_turn("a").unwrap().new_events[1..].iter().map(show_brief).collect()
     }
 

@@ -123,6 +123,10 @@ pub(crate) fn parse_response(values: &[(String, String)]) -> ScriptResult<Comple
         let mut parts = value.split('/').map(str::to_owned);
         let mut next = || parts.next();
         match kind.as_str() {
+            "ends" => {
+                response.reports_ends = value == "reported";
+                continue;
+            }
             "status" => {
                 response.custom_status = Some(value.clone().into());
                 continue;
