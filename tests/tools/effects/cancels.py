@@ -86,13 +86,18 @@ class CancelCase(Case):
         self.hub.call("POST", target["instanceId"], "/terminate", {"recursive": self.random.random() < 0.5})
 
     def cancel(self, target):
+        """Returns false if the instance has failed first. It then only stores the cancellation."""
         instance, grace = target["instanceId"], self.random.choice([0, 300, HOUR, HOUR, HOUR])
         self.is_cut_short |= grace < HOUR
         self.hub.call("POST", instance, "/cancel", {"graceMilliseconds": grace})
         cancelled = self.hub.find(instance)
-        if cancelled["createdAt"] == target["createdAt"]:
-            require(cancelled["ending"]["cause"], 7, f"{instance} has forgotten its cancel")
+        if cancelled["createdAt"] != target["createdAt"]:
+            return True
+        is_in_time = cancelled["status"] != "failed"
+        require(cancelled["ending"]["cause" if is_in_time else "lateStop"], 7, f"{instance} has forgotten its cancel")
+        if is_in_time:
             self.requests.setdefault((instance, cancelled["createdAt"]), self.count_requests(instance))
+        return is_in_time
 
     def cancel_while_paused(self, _):
         self.hub.send("POST", "/limits/activity/*/pause")
@@ -104,8 +109,8 @@ class CancelCase(Case):
             waiting = self.hub.call("GET", self.root, "/waiting")["items"]
             root = self.hub.find(self.root)
             queued = {it["name"]: self.count("begin")[it["name"]] for it in waiting if it["kind"] == "limit"}
-            self.cancel(root)
-            self.queued |= queued
+            if self.cancel(root):
+                self.queued |= queued
         finally:
             self.hub.send(*(("POST", "/limits/activity/*/resume") if self.has_retries else ("DELETE", "/limits/activity/*")))
 

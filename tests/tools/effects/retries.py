@@ -3,7 +3,7 @@
 A *call* is one scheduled activity with all its attempts. The orchestrator puts a key into its input, which consists of the instance
 id and the time. So a step that runs again after a reset, or that a policy in the code repeats, is a new call.
 
-Say that an attempt fails at 10.0 s. The next one cannot be handed out before 11.0 s. If the history has shown a fired timer at
+Say that an attempt fails at 10.0 s. The next one cannot be handed out before 11.0 s. If the history has shown its fired timeout at
 10.4 s, that next attempt must never begin. If the timer was seen only at 11.2 s, a worker may already have the attempt, and may
 begin it at any later time. So a slow machine makes the checks weaker, but never wrong.
 """
@@ -133,9 +133,13 @@ class Retries:
         if first is None:
             return "generation"
         is_stopped = not instance or instance.get("ending", {}).get("cause") or "executionTerminated" in kinds(events)
+        has_older_timer_fired = False
         for index, (kind, event) in list(enumerate(zip(kinds(events), events, strict=True)))[first:]:
-            if kind == "timerFired":
+            if kind == "timerFired" and not is_older_timer(events, index, first):
                 return "timer"
+            has_older_timer_fired |= kind == "timerFired"
+            if has_older_timer_fired and is_new_step(events, index):
+                return "answer_to_timer"
             if kind in ("taskCompleted", "taskFailed") and event[kind].get("taskScheduledId", 0) == events[first].get("eventId", 0):
                 if kind == "taskCompleted":
                     return "success"
@@ -219,6 +223,19 @@ class Retries:
         if self.has_timeout or self.hub.has_kills:
             return True
         return any(it.key == step["input"].get("key") and len(it.failed) == len(it.begin) for it in self.calls())
+
+
+def is_older_timer(events, fired, call):
+    """Whether the timer that fires in the event `fired` began before the turn of the event `call`."""
+    names, timer = kinds(events), events[fired]["timerFired"].get("timerId", 0)
+    created = max(index for index in range(fired) if names[index] == "timerCreated" and events[index].get("eventId", 0) == timer)
+    return "orchestratorStarted" in names[created:call]
+
+
+def is_new_step(events, index):
+    """A retry policy or a repair only repeats a name."""
+    names = [(it.get("taskScheduled") or it.get("subOrchestrationInstanceCreated") or {}).get("name") for it in events[: index + 1]]
+    return names[-1] is not None and names[-1] not in names[:-1]
 
 
 def is_scheduling(event, call):
