@@ -220,6 +220,10 @@ class LedgerCase(Case):
             if time.monotonic() - since > PATIENCE_SECONDS:
                 with contextlib.suppress(Refused):
                     self.hub.call("POST", instance["instanceId"], "/cancel", {"graceMilliseconds": 0})
+                    self.note_ended_grace(instance["instanceId"])
+
+    def note_ended_grace(self, instance):
+        self.note(f"end_grace {instance}")
 
     def check_ledger(self):
         whole, ended, reported = set(), set(), set()

@@ -180,6 +180,11 @@ class FamilyCase(LedgerCase):
                     self.approved_executions.add(instance["executionId"])
         return instances
 
+    def note_ended_grace(self, instance):
+        """This request is a cancellation, also for an instance that has failed."""
+        super().note_ended_grace(instance)
+        self.checker.stopped.add(instance)
+
     def is_at_rest(self):
         """Whether all instances have ended, apart from those that may wait for an approval or for an unfinished compensation."""
         waiting = [] if self.is_approved else [self.id_of(it) for it in tree_of(self.order) if names_in(it, ["approval"])]
