@@ -37,8 +37,9 @@ class Oracle:
 
     def judge(self, protected_payments):
         """`protected_payments` are those that an unfinished handler still knows. None means that the case has not reached its end."""
-        checks = [self.given_up_steps, self.cancelled_steps, self.double_payments, self.double_refunds, self.unnamed_repetitions]
-        checks += [self.lost_retries, self.unlisted_children, self.lost_events, self.wrong_results, self.replay_errors]
+        checks = [self.given_up_steps, self.cancelled_steps, self.double_payments, self.double_refunds, self.wrong_results]
+        checks += [self.unnamed_repetitions, self.unnamed_events, self.unlisted_children, self.lost_events]
+        checks += [self.lost_retries, self.replay_errors]
         harms = [harm for check in checks for harm in check()]
         return harms if protected_payments is None else [*harms, *self.lost_compensations(protected_payments)]
 
@@ -210,25 +211,37 @@ class Oracle:
             elif sender == "code" and not self.is_new_start_named(attempt):
                 yield Harm("a preview omits a step that starts over", str(attempt))
 
+    def has_clearly_failed(self, attempt, moment):
+        """The failure of a retry says nothing about the attempts before it. After a kill, a copy can look like a retry."""
+        answer = self.answers.get(attempt)
+        return answer and answer.error and answer.at < moment and (self.has_kills or self.sender(attempt) != "retry")
+
     def is_repetition_named(self, attempt):
         repairs = self.repairs_before(attempt)
-        answer = self.answers.get(self.predecessor(attempt))
-        if repairs and answer and answer.error and answer.at < repairs[-1].at:
+        if repairs and self.has_clearly_failed(self.predecessor(attempt), repairs[-1].at):
             return any(attempt.name in it.steps("repeats", "repeatsUnknown", "sentAgain") for it in repairs)
         return any(attempt.name in it.steps("repeatsUnknown", "sentAgain") and mentions(it.repeats(), attempt.name) for it in repairs)
 
     def is_new_start_named(self, attempt):
-        """A step that has succeeded in the run before needs a sentence, if a repair has begun the new run."""
+        """A step that may have taken effect in the run before needs a sentence, if a repair has begun the new run."""
         request = attempt.request
         old_turns = [it for it in self.journal.turns(attempt.instance, before=attempt.at) if it.run != request.run]
-        token = old_turns and f"{old_turns[-1].run}/{request.what}"
-        if not any(it.attempt.request.token == token and not it.error and it.at < old_turns[-1].at for it in self.answers.values()):
+        earlier = [it for it in self.attempts if old_turns and it.request.token == f"{old_turns[-1].run}/{request.what}"]
+        if not earlier or self.has_clearly_failed(earlier[-1], attempt.at):
             return True
         # A handler counts for its instance, and its id begins with that of the instance.
         treatment = "handlerRunsAgain" if request.undoes else "startsOver"
         repairs = self.journal.all(Repair, old_turns[-1].at, attempt.at)
         repairs = [it for it in repairs if attempt.instance.startswith(tuple(it.listed([treatment])))]
         return not repairs or any(mentions(it.repeats(), attempt.name) for it in repairs)
+
+    def unnamed_events(self):
+        for event in self.journal.all(Event):
+            earlier, later = self.journal.turns(self.root, before=event.at), self.journal.turns(self.root, event.at)
+            is_kept = earlier[-1].end not in GOOD_ENDS and self.time_of_storage(earlier[-1]) < event.at
+            repairs = self.journal.all(Repair, event.at, later[0].at) if is_kept and later and event.id in later[0].events else []
+            if repairs and not any(event.name in it.steps("arrives") for it in repairs):
+                yield Harm("a preview omits a kept event", str(event))
 
     def unlisted_children(self):
         for repair in (it for it in self.journal.all(Repair) if it.target == self.root):

@@ -51,10 +51,11 @@ class Snapshot:
 
     def rests(self, instance):
         reasons = self.reasons[instance]
-        if instance == self.scene.root and self.scene.slow_turn:
-            reasons = [it for it in reasons if it["name"] not in ORCHESTRATORS or it["kind"] == "child"]
-        elif not reasons:
+        if not reasons:
             return False
+        if instance == self.scene.root and self.scene.slow_turn and is_turn(reasons[0]):
+            # A retry can wait for the slow turn too.
+            reasons = [it for it in reasons[1:] if it["kind"] != "worker"]
         return self.have_attempts_arrived(instance, reasons) and all(self.lasts(instance, it) for it in reasons)
 
     def have_attempts_arrived(self, instance, reasons):
@@ -89,6 +90,10 @@ class Snapshot:
     def as_rest(self):
         running = {key: reasons for key, reasons in self.reasons.items() if key not in self.waiting_for("cancel")}
         return Rest({key: end_of_backoff(reasons) for key, reasons in running.items()}, at=self.at)
+
+
+def is_turn(reason):
+    return reason["kind"] in ("worker", "result") and reason["name"] in ORCHESTRATORS
 
 
 def end_of_backoff(reasons):

@@ -23,6 +23,9 @@ from race_journal import Cancellation, Intervention, Note, Repair, Waiver
 from race_worker import Worker
 
 CASES_AT_ONCE = int(os.environ.get("EFFECT_CASES_AT_ONCE", "12"))
+# A run with enough programs must have shown these. Otherwise it could pass because its schedules have become harmless.
+IMPORTANT = ["plain_program_completed", "continues", "startsOver", "handlerRunsAgain", "stays", "waiver", "purge", "fire", "repeats"]
+PROGRAMS_FOR_IMPORTANT = 200
 RULES = ["on-cancel:insured_*", "on-failure:insured_*"]
 
 
@@ -81,7 +84,10 @@ def main():
     passed = sum(has_passed for has_passed, _ in results)
     sights = Counter(it for _, shown in results for it in shown)
     print(f"{passed} of {len(seeds)} programs have passed. Programs with: {dict(sights.most_common())}", flush=True)
-    return passed == len(seeds)
+    missing = [it for it in IMPORTANT if not sights[it] and len(seeds) >= PROGRAMS_FOR_IMPORTANT]
+    if missing:
+        print(f"NO PROGRAM HAS SHOWN: {missing}", flush=True)
+    return passed == len(seeds) and not missing
 
 
 if __name__ == "__main__":
