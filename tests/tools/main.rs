@@ -10,6 +10,7 @@ mod deploys;
 mod effects;
 mod examples;
 mod manual;
+mod repairs;
 mod scheduling;
 mod sdk;
 mod sdks;

@@ -1,0 +1,33 @@
+"""These SDKs report the end of their code at once, even while a step is open. Only so can the server trust an empty answer."""
+
+from itertools import product
+
+import pytest
+from programs import leaver, waiter
+from rig import until
+
+CHOICES = {
+    "open": ["activity", "retried", "child", "timer", "event"],
+    "when": ["earlier", "last"],
+    "end": ["return", "raise", "continue"],
+}
+
+
+@pytest.mark.parametrize("cause", ["event", "timer"])
+def test_code_ends_at_once_beside_an_open_step(hub, sdk, cause):
+    # No open step can end in this test.
+    hub.limit("--activity pay --pause")
+    hub.deploy(leaver, waiter)
+    plans = {"-".join(it): dict(zip(CHOICES, it, strict=True)) for it in product(*CHOICES.values())}
+    for instance, plan in plans.items():
+        hub.start(leaver, instance, {**plan, "cause": cause})
+    until(lambda: all(hub.status(it) == "running" for it in plans))
+    if cause == "timer":
+        hub.skip("61m")
+    for instance, plan in plans.items():
+        if cause == "event":
+            hub.send(instance, "leave")
+        if plan["end"] == "continue":
+            until(lambda it=instance: hub.client.get_orchestration_state(it).get_input()["end"] == "return")
+        else:
+            assert hub.end(instance) == {"return": "left", "raise": "failed"}[plan["end"]], instance
