@@ -129,7 +129,10 @@ def the_run_meets_an_outage():
     until("125 payouts complete", lambda: count("parent:run", "status:completed") == 125)
     until("71 payouts fail", lambda: count("parent:run", "status:failed") == 71)
     equal(count("name:undo_order", "status:failed"), 70, "the failed handlers")
-    until_the_run_has_seen_failures(71)
+    # The run gets only the failure of the bad data, and waits for the 70 compensations.
+    until_the_run_has_seen_failures(1)
+    if ORCHESTRATOR != "hasty_run":
+        until_the_run_waits_for_compensation(UNANSWERED[0])
     for file in outage:
         file.unlink()
 
@@ -145,12 +148,22 @@ def until_the_run_has_seen_failures(number):
     equal(status("run"), "Running", "the run that waits for approvals")
 
 
+def until_the_run_waits_for_compensation(seller):
+    text = f"Waiting for the compensation of child payout-{seller}."
+    until(f"the run waits for the compensation of {seller}", lambda: text in json.dumps(durahub("instance", "get", "run")))
+    equal(status("run"), "Running", "the run that waits for a compensation")
+
+
 def one_command_repairs_the_outage_although_its_node_is_killed(nodes, victim):
     # One refund is slow, so the command cannot end before the kill.
     (slow,) = signals("slow", keys_of("charge")[UNANSWERED[-1]])
     slow.touch()
     repair = start("repair", DURAHUB, "instance", "repair", "run", "--start-over", "--endpoint", GRPC[victim])
-    until("a payout starts over", lambda: any(len(keys) > 1 for keys in keys_of("reserve").values()))
+    if ORCHESTRATOR == "hasty_run":
+        # The children of a failed parent start over only when all handlers have ended.
+        until("a charge is refunded", lambda: any(it[0] == "refund" for it in ledger()))
+    else:
+        until("a payout starts over", lambda: any(len(keys) > 1 for keys in keys_of("reserve").values()))
     nodes[victim].kill()
     nodes[victim].wait()
     equal(repair.poll(), None, "the exit code of the repair at the kill")
@@ -163,7 +176,7 @@ def one_command_repairs_the_outage_although_its_node_is_killed(nodes, victim):
 
     until("195 payouts complete", lambda: count("parent:run", "status:completed") == 195)
     until("the bad data fails again", lambda: status(f"payout-{BAD_DATA}") == "Failed")
-    until_the_run_has_seen_failures(1)
+    until_the_run_waits_for_compensation(BAD_DATA)
 
 
 def one_more_command_repairs_the_corrected_seller():
