@@ -384,7 +384,7 @@ fn dry_run_text(found: &DryRun) -> String {
             "children, which their parents run again or cancel; to include them, add root:no",
         ),
         (found.skipped_handlers, "handlers and their descendants"),
-        (found.refused, "whose repair is not safe"),
+        (found.refused, "for which this is not safe"),
     ] {
         rows.extend((count > 0).then(|| ("Skips", format!("{count} {reason}"))));
     }

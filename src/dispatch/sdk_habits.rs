@@ -96,7 +96,7 @@ pub(crate) struct SdkHabits {
     /// At continue-as-new, it sends its unread events to its own instance, and carries over only later ones (R4.58).
     pub(crate) resends_events: bool,
     /// It reports the end of its code at once, even while a step, a timer or a wait for an event is open. Retries and repairs then
-    /// trust an empty answer, so set this only if `tests/tools/workers/ends` shows it.
+    /// trust an empty answer, so set this only if `tests/tools/repairs/test_ends.py` shows it.
     pub(crate) reports_ends: bool,
     /// Its client cannot handle the response to a wait that has no state (R2.36).
     pub(crate) needs_error_for_missing_instance: bool,

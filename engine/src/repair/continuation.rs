@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use super::failures::{is_nondeterminism, names_failed_step, quotes};
+use super::failures::{is_nondeterminism, names_failed_step, quotes_words};
 use super::last_steps::LastSteps;
 use super::rewind::check_allowed;
 use super::{
@@ -88,7 +88,7 @@ fn has_step_error(history: &History, last: &LastSteps<'_>) -> bool {
         last.steps.iter().filter_map(|it| history.failure(&history.steps[*it]).flatten());
     history
         .error()
-        .is_some_and(|error| names_failed_step(error) || failures.any(|it| quotes(error, it)))
+        .is_some_and(|error| names_failed_step(error) || failures.any(|it| quotes_words(error, it)))
 }
 
 struct Continuation<'a> {

@@ -59,6 +59,11 @@ pub(super) fn quotes(error: &TaskFailureDetails, failure: &TaskFailureDetails) -
         && causes.any(|it| it.error_message.contains(&failure.error_message))
 }
 
+/// Like [`quotes`], but not for a blank message. The Functions extension turns an empty one into a space, which any sentence contains.
+pub(super) fn quotes_words(error: &TaskFailureDetails, failure: &TaskFailureDetails) -> bool {
+    !failure.error_message.trim().is_empty() && quotes(error, failure)
+}
+
 /// Whether the orchestrator has wrapped the error of a step in its own.
 pub(super) fn quotes_a_step(error: &TaskFailureDetails, history: &History) -> bool {
     let mut failures = history.steps.iter().filter_map(|step| history.failure(step).flatten());

@@ -38,6 +38,9 @@ pub struct Hazards {
     /// An orchestration that goes on, although it was cancelled or terminated after its failure. Empty if there is none.
     #[prost(string, tag = "10")]
     pub late_stop: String,
+    /// The external events that no turn has got, and that arrive after a rewind.
+    #[prost(message, repeated, tag = "11")]
+    pub late_events: Vec<StepGroup>,
 }
 
 impl Hazards {
@@ -68,6 +71,10 @@ impl Hazards {
             undone_with: record.undone_with.clone(),
             kept_events: steps(history, |number, step| {
                 before_reset(number) && step.kind == StepKind::EventReceived
+            }),
+            late_events: steps(history, |_, step| {
+                let is_event = step.kind == StepKind::EventReceived;
+                rewrite.step.is_none() && is_event && arrives(step.first)
             }),
             kept_failures: steps(history, |number, step| {
                 let has_finally_failed = !step.is_retried && history.failure(step).is_some();
@@ -101,6 +108,7 @@ impl Hazards {
         self.has_deadline |= other.has_deadline;
         for (own, other) in [
             (&mut self.kept_events, other.kept_events),
+            (&mut self.late_events, other.late_events),
             (&mut self.kept_failures, other.kept_failures),
             (&mut self.old_keys, other.old_keys),
             (&mut self.timed_out, other.timed_out),

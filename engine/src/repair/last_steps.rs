@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::failures::{names_failed_step, quotes_a_step};
+use super::failures::{names_failed_step, quotes_words};
 use super::retry_timers::{PendingRetries, closing_timers};
 use super::rewind::StepsByEvent;
 use super::{History, Retry, Step, StepKind};
@@ -146,8 +146,9 @@ fn pending_retries(
     let failures = failed
         .range(..history.stored)
         .filter(|(event, _)| Some(history.turns[**event]) >= first_turn);
-    let is_step_error =
-        history.error().is_some_and(|it| names_failed_step(it) || quotes_a_step(it, history));
+    let mut details = history.steps.iter().filter_map(|it| history.failure(it).flatten());
+    let is_step_error = (history.error())
+        .is_some_and(|error| names_failed_step(error) || details.any(|it| quotes_words(error, it)));
     if is_step_error && failures.count() > timers.len() {
         pending
     } else {

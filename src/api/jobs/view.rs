@@ -66,7 +66,7 @@ pub(crate) struct DryRun {
     pub(crate) skipped_handlers: u64,
     /// For a repair: number of instances for which the dry run has made a preview. At most 2,000.
     pub(crate) checked: u64,
-    /// Number of checked instances whose repair is not safe. The job skips them, and `affected` omits them.
+    /// Number of checked instances whose repair or purge is not safe. The job skips them, and `affected` omits them.
     pub(crate) refused: u64,
     /// The first ten of them.
     pub(crate) refused_instances: Vec<Skipped>,
@@ -473,7 +473,7 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         }
         SkipReason::Handler => "The instance is a handler, or a descendant of one.",
         SkipReason::DueUndoing => {
-            "The undoing of the instance, or of a descendant, has not completed. Repair its handler, or waive it."
+            "An unfinished compensation needs the instance. Repair its handler, or waive it."
         }
         SkipReason::Waived => "The instance belongs to a handler that is waived.",
         SkipReason::CopyOfHandler => {

@@ -173,6 +173,12 @@ pub(crate) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
             preview.hazards.late_stop
         ));
     }
+    if !preview.hazards.late_events.is_empty() {
+        warnings.push(format!(
+            "the code now gets {}, and a step runs again even if the code gives it up for that reason",
+            names(&preview.hazards.late_events)
+        ));
+    }
     if !preview.hazards.undone_with.is_empty() {
         warnings.push(format!(
             "the handler of its ancestor {} may have undone the steps that the reset keeps, such as a charge",

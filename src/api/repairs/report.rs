@@ -263,7 +263,7 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
         (
             count(StepEffect::StaysFailed),
             ["failed step does not run again", "failed steps do not run again"],
-            ", because the orchestrator has ended with an error of its own; --repeat-failed changes that",
+            ", because the orchestrator has ended with an error of its own; --repeat-failed changes that, also for a step that the code has given up",
         ),
         (
             count(StepEffect::FiresAtOnce),

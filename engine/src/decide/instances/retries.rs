@@ -47,7 +47,7 @@ pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -
     let task = task.ok_or(Rejection::TaskNotOpen)?;
     let mut record =
         read::active(plan.view, &item.at, item.generation).ok_or(Rejection::TaskNotOpen)?;
-    if task.has_ended_retries() {
+    if task.has_ended_retries() || !record.accepts(Request::Retry) {
         plan.pass_failure_on(item, task, &mut record);
     } else {
         plan.hold_or_send(item, task, &record);

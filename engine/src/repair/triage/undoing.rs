@@ -55,7 +55,10 @@ impl Family {
     }
 
     pub(super) fn state_of_handler<'a>(&self, handler: &'a Member) -> Undoing<'a> {
-        let Some(record) = handler.record() else { return Undoing::Unclear(Problem::HandlerLost) };
+        // A client can have started another orchestration with its id.
+        let Some(record) = handler.record().filter(|it| it.is_handler()) else {
+            return Undoing::Unclear(Problem::HandlerLost);
+        };
         match record.phase() {
             // Its instance has yet to hear of the waiver.
             _ if record.is_waived => Undoing::Running,

@@ -2,10 +2,12 @@
 
 use super::families::request;
 use super::*;
+use crate::command::CompleteActivity;
+use crate::event;
 use crate::read::{TurnBudget, TurnEvents};
 use crate::repair::Problem::{EarlierOpenStep, MayHaveEnded};
 use crate::repair::Treatment::*;
-use crate::tests::repairs::partition::fail;
+use crate::tests::repairs::partition::{fail, fail_with};
 
 const FAILURE: &str = "TaskFailed#-1(1) \"declined\"";
 
@@ -83,4 +85,18 @@ fn an_earlier_activity_without_a_result_needs_a_person() {
     partition.fail_activity(&refund);
     partition.answer("a", vec![fail("TaskFailedError")]);
     partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(EarlierOpenStep))]);
+}
+
+#[test]
+fn an_error_of_its_own_repeats_no_step_if_the_worker_hides_its_ends() {
+    for (message, repeats) in [("card declined", true), ("no answer", false), (" ", false)] {
+        let mut partition = TestPartition::upgraded();
+        let task = task_id(&partition.begin_activity("a", 1));
+        let failure = Some(event::failure("Error", message));
+        let result = CompleteActivity { task, failure, ..Default::default() };
+        partition.propose(Command::CompleteActivity(result));
+        partition.answer("a", vec![fail_with(2, "Error", "sorry, card declined")]);
+        partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+        assert_eq!(partition.news().is_empty(), repeats, "{message:?}");
+    }
 }

@@ -58,8 +58,8 @@ impl EndingSimulation {
                 self.check_changes();
             }
             let instance = command.at.instance.clone();
-            let result = self.request(&instance, Command::RepairFamily(command));
-            assert!(result.is_ok() || !is_fresh, "the repair of {instance} is refused: {result:?}");
+            let result = self.request(&instance, Command::RepairFamily(command.clone()));
+            assert!(result.is_ok() || !is_fresh, "{command:?} is refused: {result:?}");
         }
     }
 

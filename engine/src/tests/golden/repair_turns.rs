@@ -81,7 +81,14 @@ pub(super) fn late_requests() -> Vec<Entry> {
     vec![
         record(LateStop { time: 1, is_cancellation: true }, &["0801 1001"]),
         record(instance, &["da0700 e207020801"]),
-        record(Hazards { late_stop: "a".into(), ..Default::default() }, &["520161"]),
+        record(
+            Hazards {
+                late_stop: "a".into(),
+                late_events: vec![StepGroup::default()],
+                ..Default::default()
+            },
+            &["520161 5a00"],
+        ),
         record(node, &["0a00 5001 5801 6001 6801"]),
         record(EndState { late_stop: set(), ..Default::default() }, &["6a00"]),
         record(SendEvent { is_kept_after_end: true, ..Default::default() }, &["1200 3801"]),

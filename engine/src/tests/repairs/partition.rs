@@ -29,7 +29,7 @@ pub(crate) fn fail(error_type: &str) -> wire::OrchestratorAction {
     fail_with(99, error_type, "")
 }
 
-pub(super) fn fail_with(id: i32, error_type: &str, message: &str) -> wire::OrchestratorAction {
+pub(crate) fn fail_with(id: i32, error_type: &str, message: &str) -> wire::OrchestratorAction {
     let end = completion(OrchestrationStatus::Failed, None);
     let end = wire::CompleteOrchestrationAction {
         failure_details: Some(error(error_type, message)),

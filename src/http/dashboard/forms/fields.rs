@@ -107,7 +107,8 @@ pub(super) async fn form(
             let text = "Says that a person has settled what this handler has left undone. Its instance can then be restarted \
                         or reset, and no repair runs the handler again. You cannot undo this.";
             let hub = hub().await?;
-            let warning = Vec::from_iter(hub.api.waiver_warning(&hub, &it.id).await?);
+            // The waiver itself says why it is refused.
+            let warning = Vec::from_iter(hub.api.waiver_warning(&hub, &it.id).await.ok().flatten());
             let body = html! { (effect(text)) (warnings(&warning)) };
             Form { is_destructive: true, ..new("Waive", &it.id, body) }
         }

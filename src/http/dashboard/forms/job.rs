@@ -84,7 +84,7 @@ pub(super) async fn form(
             p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }
         }
         @if found.refused > 0 {
-            p { "The job skips " (instances(found.refused)) ", because the repair is not safe:" }
+            p { "The job skips " (instances(found.refused)) ", because this is not safe for them:" }
             ul.affected aria-label="The first skipped instances" {
                 @for it in &found.refused_instances { li { (instance_link(&page.links, &it.instance_id)) " " (it.reason) } }
             }
