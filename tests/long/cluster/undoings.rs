@@ -1,8 +1,9 @@
-//! Due undoings, the rule `once`, unawaited activities and the repair of families, while a cluster is upgraded (S24 to S26).
+//! Due undoings, the rule `once`, unawaited activities and the repair of families, while a cluster is upgraded (S24 to S28).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use durahub::engine::command::COMMAND_SET;
 use harness::actions::{complete, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
@@ -10,6 +11,7 @@ use harness::wait::until_time;
 use harness::{Program, WorkerOptions};
 use serde_json::Value;
 
+use super::command_sets::wait_for_confirmed_set;
 use super::retries::durahub;
 
 /// The bank refuses payments and refunds alike. No worker has the activity `mail`.
@@ -82,4 +84,54 @@ async fn compensations_and_repairs_work_beside_the_previous_version() {
     let is_dropped = async || expect(&cluster, 0, "instance steps hasty").contains("dropped");
     until_time(CLUSTER_LIMIT, "the mail is dropped", is_dropped).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn late_requests_and_waiting_parents_begin_after_the_previous_version() {
+    let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    let (client, is_down) = (cluster.client(1), Arc::new(AtomicBool::new(true)));
+    let options = WorkerOptions::default().serving(&["Run", "Payout", "undo"], &["bank"]);
+    let _worker = program(&is_down).run(&client, options);
+    expect(&cluster, 0, "hub handler default --orchestration Payout --on-failure undo --undoes");
+    for name in ["stopped", "repaired"] {
+        client.start(name, "Run", &format!("{name}-payout")).await;
+        client.wait(name).await;
+    }
+    // The old replica would ignore the request, so no replica stores it.
+    client.terminate("stopped", "").await;
+    expect(&cluster, 9, "instance terminate stopped");
+
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = None;
+    cluster.restart(3).await;
+    for id in 1..=3 {
+        wait_for_confirmed_set(&cluster, id, COMMAND_SET).await;
+    }
+    assert!(expect(&cluster, 0, "instance terminate stopped").contains("termination stored"));
+    client.start("waiting", "Run", "waiting-payout").await;
+    let is_waiting = async || {
+        expect(&cluster, 0, "instance get waiting").contains("Waiting for the compensation")
+    };
+    until_time(CLUSTER_LIMIT, "the parent waits", is_waiting).await;
+
+    is_down.store(false, Ordering::SeqCst);
+    expect(&cluster, 0, "instance repair stopped --start-over");
+    assert_eq!(count(&cluster, "id:stopped* name:undo status:completed"), 1);
+    assert_eq!(count(&cluster, "id:stopped* status:failed"), 2);
+    for name in ["repaired", "waiting"] {
+        expect(&cluster, 0, &format!("instance repair {name} --start-over"));
+        assert_eq!(client.output_of_long_run(name).await, "done");
+    }
+    assert_eq!(cluster.log_errors(), [""; 0]);
+
+    let identity = cluster.data(3).join("node");
+    let has_format = async || std::fs::read_to_string(&identity).unwrap().contains("\"format\": 9");
+    until_time(CLUSTER_LIMIT, "the directory has the new format", has_format).await;
+    cluster.terminate(3).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    let (_, refusal) = cluster.start_refused(3).await;
+    assert!(refusal.contains("has format 9"), "{refusal}");
 }

@@ -23,11 +23,10 @@ async fn existing_rows_move_and_stay_readable_until_their_purge() {
     let data = server.data_dir();
     run_orders(&server.client()).await;
     compact(&server, 1);
-    assert_eq!((format_of(&data), cold_files(&data)), (7, Vec::new()));
+    assert_eq!((format_of(&data), cold_files(&data)), (9, Vec::new()));
 
     server.set_options(single_node(2));
     server.restart().await;
-    until("the folder has the new format", async || format_of(&data) == 8).await;
     compact(&server, 1);
     let file_bytes: u64 = cold_files(&data).iter().map(|it| it.metadata().unwrap().len()).sum();
     assert!(file_bytes > (ORDERS * INPUT_BYTES) as u64, "{file_bytes}");
@@ -78,13 +77,13 @@ async fn restore_writes_cold_files_only_with_the_setting() {
     let backups = original.data_dir().with_file_name("backups").display().to_string();
     assert_succeeded(&durahub(&original, &["backup", "--to", &backups]));
 
-    for (options, partitions, format) in
-        [(single_node(2), None, 8), (single_node(3), Some(3), 8), (plain(), None, 7)]
+    for (options, partitions, is_cold) in
+        [(single_node(2), None, true), (single_node(3), Some(3), true), (plain(), None, false)]
     {
         let mut server = restore(&backups, options, partitions);
         let data = server.data_dir();
-        assert_eq!(format_of(&data), format);
-        assert_eq!(files_with_input(&data, "order-0").is_empty(), format == 7);
+        assert_eq!(format_of(&data), 9);
+        assert_eq!(!files_with_input(&data, "order-0").is_empty(), is_cold);
         server.restart().await;
         assert_has_orders(&server.client()).await;
     }
@@ -113,14 +112,13 @@ async fn snapshot_becomes_cold_files_only_on_a_node_with_the_setting() {
     let mut cluster = prepare_cluster().await;
     *cluster.options_mut(2) = without_setting(cluster.options_mut(2).clone());
     cluster.start_members_balanced().await;
-    for id in [1, 3] {
-        until("the folder has the new format", async || format_of(&cluster.data(id)) == 8).await;
+    for id in 1..=3 {
+        until("the folder has the new format", async || format_of(&cluster.data(id)) == 9).await;
     }
     for (id, has_cold_files) in [(2, false), (3, true)] {
         get_orders_by_snapshot(&mut cluster, id).await;
         assert_eq!(!files_with_input(&cluster.data(id), "order-0").is_empty(), has_cold_files);
     }
-    assert_eq!(format_of(&cluster.data(2)), 7);
     assert_node_has_orders(&cluster, 3).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 }

@@ -94,7 +94,7 @@ async fn an_event_with_a_key_counts_once_at_both_ports_and_after_a_restore_into_
     client.rpc().skip_graceful_orchestration_terminations(at_once).await.unwrap();
     repeat(&restored).await;
     raise(&client, "a", &[("idempotency-key", "new")]).await.expect("R2.43");
-    line(&restored, "instance raise a paid --idempotency-key new")
+    line(&restored, "instance raise a paid --idempotency-key newer")
         .await
         .code(9)
         .says("already ended");

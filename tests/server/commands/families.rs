@@ -69,14 +69,23 @@ fn program(bank: &Arc<Mutex<Bank>>) -> Program {
         })
 }
 
-/// The payouts `s1`, `s2` and `s3` fail, and so does the run. Afterwards the bank works again.
+/// The payouts `s1`, `s2` and `s3` fail. The run waits for their refunds, and then fails too. Afterwards the bank works again.
 async fn after_an_outage(refuses_refunds: bool) -> (TestServer, Arc<Mutex<Bank>>, impl Sized) {
     let server = with_rule("--undoes").await;
     let broken = ["s1", "s2", "s3"].map(str::to_owned).into();
     let bank = Arc::new(Mutex::new(Bank { broken, refuses_refunds, ..Default::default() }));
     let worker = program(&bank).run(&server.client(), WorkerOptions::default());
     server.client().start("run", "Run", "").await;
-    server.client().wait("run").await;
+    if refuses_refunds {
+        let is_waiting = async || {
+            let reasons = rest(&server, "/orchestrations/run/waiting").await["items"].take();
+            let awaited = reasons.to_string().matches("has not completed").count();
+            awaited == 3 && reasons.as_array().unwrap().len() == 3
+        };
+        until("the run waits for the failed refunds alone", is_waiting).await;
+    } else {
+        server.client().wait("run").await;
+    }
     bank.lock().unwrap().broken.clear();
     bank.lock().unwrap().refuses_refunds = false;
     (server, bank, worker)
@@ -99,9 +108,8 @@ async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_
     let (server, bank, _worker) = after_an_outage(true).await;
     let preview = line(&server, "instance repair run --start-over --dry-run").await;
     assert!(preview.out.starts_with("REPEATS: all steps of 3 undone instances"), "{}", preview.out);
-    let table =
-        "3 start over after their undoing (s1, s2, s3)\n1 continues after its children (run)\n";
-    assert!(preview.code(0).out.ends_with(table));
+    assert!(preview.out.contains("\n3 start over after their undoing (s1, s2, s3)\n"));
+    assert!(preview.code(0).out.contains("Warning: the code of run gets a child's failure"));
 
     bank.lock().unwrap().broken.insert("s3".to_owned());
     let done = line(&server, "instance repair run --start-over --output json").await.json();
@@ -147,7 +155,7 @@ async fn a_request_makes_one_pass_and_a_form_repeats_itself_while_handlers_run()
     let path = "/api/v1/hubs/default/orchestrations/run/repair";
     let (_, _, pass) = request(&server, "POST", path, r#"{"startOver": true}"#).await;
     let pass: Value = serde_json::from_str(&pass).unwrap();
-    assert_eq!(groups(&pass), ["3 handlerRunsAgain", "1 continuesAfterChildren"]);
+    assert_eq!(groups(&pass), ["3 handlerRunsAgain"]);
     assert_eq!(pass["isWaiting"], true);
     line(&server, "instance repair run --start-over --timeout 1ms").await.code(8);
 

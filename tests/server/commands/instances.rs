@@ -351,7 +351,7 @@ async fn purge_removes_only_the_selected_instances() {
         let line = [&["instance", "purge", "--output", "json"], more].concat();
         run(&server, &line).await.code(0).json()
     };
-    let whole = |count: i32| json!({ "deletedInstanceCount": count, "isComplete": true });
+    let whole = |count: i32| json!({ "deletedInstanceCount": count, "isComplete": true, "keptInstanceCount": 0 });
     assert_eq!(purge(&["--created-to", "2020-01-01T00:00:00Z"]).await, whole(0));
     assert_eq!(purge(&["--status", "failed", "--recursive"]).await, whole(1));
     assert_eq!(purge(&["--all", "--timeout", "30s"]).await, whole(2));

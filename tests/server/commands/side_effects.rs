@@ -91,7 +91,7 @@ async fn the_permit_of_a_run_that_an_operator_has_replaced_returns_after_the_gra
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
-async fn retention_keeps_a_child_while_a_rewind_of_its_parent_needs_it() {
+async fn a_failed_parent_keeps_the_result_of_a_child_that_the_retention_deletes() {
     let server = TestServer::start_with_args(&["--retention-completed=1s"]).await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "Order", "").await;
@@ -102,10 +102,23 @@ async fn retention_keeps_a_child_while_a_rewind_of_its_parent_needs_it() {
     )
     .await;
     answer(&mut worker, "pay", vec![complete(1, "paid")]).await;
+    until("the child is removed", async || client.get("pay").await.is_none()).await;
+    line(&server, "instance rewind a").await.code(0);
+    assert_eq!(rest(&server, "/orchestrations/a/steps").await["items"][0]["state"], "completed");
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
+async fn retention_keeps_a_child_while_a_rewind_of_its_parent_needs_it() {
+    let server = TestServer::start_with_args(&["--retention-failed=1s"]).await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("a", "Order", "").await;
+    answer(&mut worker, "a", vec![start_child(1, "pay", "Pay", "")]).await;
+    answer(&mut worker, "pay", vec![fail(1, failure("KeyError", "sku"))]).await;
     // A pass that has removed a later instance in each partition has also seen the child.
     for id in (0..40).map(|number| format!("later-{number}")) {
         client.start(&id, "Other", "").await;
-        answer(&mut worker, &id, vec![complete(1, "")]).await;
+        answer(&mut worker, &id, vec![fail(1, failure("KeyError", "sku"))]).await;
     }
     until("the later instances are removed", async || {
         rest(&server, "/orchestrations?q=name:Other").await["items"][0].is_null()
@@ -115,9 +128,8 @@ async fn retention_keeps_a_child_while_a_rewind_of_its_parent_needs_it() {
     assert!(line(&server, "instance get pay").await.code(0).out.contains(note));
     assert!(page(&server, "orchestrations/pay").await.contains(note));
 
-    line(&server, "instance rewind a").await.code(0);
-    until("the parent has the result", async || client.get("pay").await.is_none()).await;
-    assert_eq!(rest(&server, "/orchestrations/a/steps").await["items"][0]["state"], "completed");
+    answer(&mut worker, "a", vec![complete(2, "")]).await;
+    until("the child is removed", async || client.get("pay").await.is_none()).await;
 }
 
 /// R2.49, R2.51

@@ -66,6 +66,7 @@ async fn an_instance_is_being_undone_until_its_handler_is_terminated() {
         .await
         .code(4)
         .says("being undone");
+    line(&server, "instance terminate a").await.code(0).says("has already failed");
     line(&server, "instance terminate a").await.code(9).says(&handler);
     line(&server, "instance raise a paid").await.code(9).says("being undone");
     let event = || Request::new("POST /orchestrations/a/events/paid", json!({}));

@@ -1,13 +1,14 @@
 //! An undoing is due until it has completed, or is waived (S24).
 
 use durahub_proto::wire::OrchestrationStatus::{Failed, Running, Terminated};
-use harness::actions::{complete, fail, failure, schedule_task, start_child, terminated};
+use harness::actions::{
+    complete, continue_as_new, fail, failure, schedule_task, start_child, terminated,
+};
 use harness::rest::Request;
 use harness::wait::until;
 use harness::{TestServer, Worker};
 use serde_json::{Value, json};
 
-use super::cancels::order;
 use super::repairs::{answer, page};
 use super::undoing::{ending, handler_of, with_rule};
 use super::{line, request, rest};
@@ -124,6 +125,7 @@ async fn no_repair_of_an_ancestor_repeats_a_child_and_no_purge_frees_its_id() {
     client.start("trip", "Trip", "").await;
     answer(&mut worker, "trip", vec![start_child(1, "a", "Order", "")]).await;
     let handler = leave_due(&server, &mut worker, "a").await;
+    client.raise("trip", "give up", "").await;
     answer(&mut worker, "trip", vec![fail(2, failure("TaskFailedError", ""))]).await;
 
     client.wait("trip").await;
@@ -141,12 +143,20 @@ async fn no_repair_of_an_ancestor_repeats_a_child_and_no_purge_frees_its_id() {
 }
 
 #[tokio::test]
-async fn after_a_new_start_of_the_id_only_an_option_repairs_the_old_handler() {
+async fn after_a_loop_has_used_the_id_again_only_an_option_repairs_the_old_handler() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
-    client.start("a", "Order", "").await;
+    client.start("loop", "Loop", "").await;
+    answer(&mut worker, "loop", vec![start_child(1, "a", "Order", "")]).await;
     let handler = leave_due(&server, &mut worker, "a").await;
-    order(&server, &mut worker, "a", &[]).await;
+    line(&server, "instance start Order --id a --replace failed")
+        .await
+        .code(4)
+        .says("compensation");
+    client.raise("loop", "next", "").await;
+    answer(&mut worker, "loop", vec![continue_as_new(2, "", Vec::new())]).await;
+    answer(&mut worker, "loop", vec![start_child(1, "a", "Order", "")]).await;
+    answer(&mut worker, "a", Vec::new()).await;
     line(&server, &format!("instance rewind {handler}")).await.code(4).says("--undo-anyway");
     client.raise("a", "go", "").await;
     answer(&mut worker, "a", vec![complete(1, "")]).await;
