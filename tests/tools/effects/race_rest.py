@@ -72,8 +72,9 @@ class Snapshot:
             case "cancel" if reason["instanceId"]:
                 return reason["instanceId"] in self.reasons
             case "cancel":
-                has_active_child = any(self.instances[it]["parentInstanceId"] == instance for it in self.reasons)
-                return has_active_child or any(it.instance == instance for it in self.attempts)
+                # The ids of children and of their handlers begin with that of the parent.
+                has_active_descendant = any(it != instance and it.startswith(instance) for it in self.reasons)
+                return has_active_descendant or any(it.instance == instance for it in self.attempts)
             case "child":
                 return self.is_child_busy(instance, reason["instanceId"])
         return False
