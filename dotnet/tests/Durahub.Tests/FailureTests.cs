@@ -16,4 +16,14 @@ public sealed class FailureTests
         Assert.Equal(isNonRetriable, stored.IsNonRetriable);
         Assert.Equal(isNonRetriable, Failure.From(stored, isClassic: false).Structured?.IsNonRetriable);
     }
+
+    /// <summary>A repair repeats a step if the orchestration's error contains the step's message, even if that is only a space.</summary>
+    [Fact]
+    public void A_blank_message_is_stored_as_none_and_replays_as_it_was()
+    {
+        var failure = new Failure("Activity function 'Pay' failed:  ", """{"ClassName": "System.Exception", "Message": " "}""", null);
+        var stored = failure.ToProto(limit: 1 << 20);
+        Assert.Equal("", stored.ErrorMessage);
+        Assert.Equal(failure, Failure.From(stored, isClassic: true));
+    }
 }

@@ -20,10 +20,12 @@ internal static partial class ExceptionText
             return null;
         }
 
+        // The extension turns an empty message of Node into a space, which nearly each error of an orchestration contains.
+        string? message = exception.Text("Message");
         var failure = new P.TaskFailureDetails
         {
             ErrorType = type,
-            ErrorMessage = exception.Text("Message") ?? "",
+            ErrorMessage = string.IsNullOrWhiteSpace(message) ? "" : message,
             StackTrace = exception.Text("StackTraceString"),
             InnerFailure = Describe(exception.Field("InnerException")),
         };
