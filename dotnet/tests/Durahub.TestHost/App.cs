@@ -21,6 +21,8 @@ public static class App
 
     public static IConfiguration Settings { get; set; } = null!;
 
+    public static Books Books => new(Settings["folder"]!);
+
     /// <summary>The JSON that the function Client has produced.</summary>
     public static string? ClientResult { get; set; }
 

@@ -22,6 +22,14 @@ public static class BridgedApp
     public static string Interpret([OrchestrationTrigger] string history) =>
         Bridge.CallAsync(nameof(Interpret), history).GetAwaiter().GetResult();
 
+    [FunctionName(nameof(Order))]
+    public static string Order([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(Order), history).GetAwaiter().GetResult();
+
+    [FunctionName(nameof(Refund))]
+    public static string Refund([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(Refund), history).GetAwaiter().GetResult();
+
     [FunctionName(nameof(Counter))]
     public static async Task<JObject> Counter([EntityTrigger] string batch) => (JObject)await CallAsync(nameof(Counter), batch);
 
@@ -38,7 +46,20 @@ public static class BridgedApp
     [FunctionName(nameof(Pay))]
     public static Task<JToken> Pay([ActivityTrigger] string input) => CallAsync(nameof(Pay), input);
 
-    /// <summary>Only the Node app has this activity.</summary>
+    /// <summary>The host keeps the books. The app only throws the error, so that it has the form of its language.</summary>
+    [FunctionName(nameof(Book))]
+    public static async Task<JToken> Book([ActivityTrigger] string input)
+    {
+        try
+        {
+            return await App.Books.BookAsync(JsonConvert.DeserializeObject<Booking>(input)!);
+        }
+        catch (IOException error)
+        {
+            return await Refuse(JsonConvert.SerializeObject(error.Message));
+        }
+    }
+
     [FunctionName(nameof(Refuse))]
     public static Task<JToken> Refuse([ActivityTrigger] string input) => CallAsync(nameof(Refuse), input);
 

@@ -2,6 +2,7 @@ using DurableTask.Core;
 using Microsoft.Azure.WebJobs;
 using Microsoft.Azure.WebJobs.Extensions.DurableTask;
 using Newtonsoft.Json;
+using Newtonsoft.Json.Linq;
 using RetryOptions = Microsoft.Azure.WebJobs.Extensions.DurableTask.RetryOptions;
 
 namespace Durahub.TestHost;
@@ -78,6 +79,16 @@ public static class InProcessApp
         ProgramInput input = context.GetInput<ProgramInput>();
         return new InProcessInterpreter(context, input).RunAsync(input.Steps);
     }
+
+    [FunctionName(nameof(Order))]
+    public static Task<string> Order([OrchestrationTrigger] IDurableOrchestrationContext context) => new InProcessOrder(context).RunAsync();
+
+    [FunctionName(nameof(Refund))]
+    public static Task Refund([OrchestrationTrigger] IDurableOrchestrationContext context) =>
+        context.CallActivityAsync(nameof(Book), new Booking((string)context.GetInput<JObject>()["instanceId"]!, "refund"));
+
+    [FunctionName(nameof(Book))]
+    public static Task<string> Book([ActivityTrigger] Booking booking) => App.Books.BookAsync(booking);
 
     [FunctionName(nameof(Echo))]
     public static string? Echo([ActivityTrigger] string? text) => text;
@@ -261,5 +272,17 @@ public static class InProcessApp
         {
             return new[] { error.GetType().Name, error.Message, error.InnerException?.GetType().Name };
         }
+    }
+
+    private sealed class InProcessOrder(IDurableOrchestrationContext context) : OrderProgram(context.InstanceId)
+    {
+        protected override Task<string> CallAsync(Booking booking) => context.CallActivityAsync<string>(nameof(Book), booking);
+
+        protected override Task CallTwiceAsync(string child) =>
+            context.CallSubOrchestratorWithRetryAsync(nameof(Order), new RetryOptions(Backoff, 2), child, null);
+
+        protected override Task EventAsync(string name) => context.WaitForExternalEvent(name);
+
+        protected override Task TimerAsync(TimeSpan time, CancellationToken cancellation) => context.CreateTimer(context.CurrentUtcDateTime + time, cancellation);
     }
 }

@@ -74,6 +74,19 @@ public static class IsolatedApp
     public static Task<string> Interpret([OrchestrationTrigger] string request) =>
         LanguageWorker.RunAsync(() => GrpcOrchestrationRunner.LoadAndRun(request, new Interpreter(), Sessions, Services));
 
+    [FunctionName(nameof(Order))]
+    public static Task<string> Order([OrchestrationTrigger] string request) => LanguageWorker.RunAsync(() =>
+        GrpcOrchestrationRunner.LoadAndRun<object, string>(request, async (context, _) => await new IsolatedOrder(context).RunAsync(), Services));
+
+    [FunctionName(nameof(Refund))]
+    public static Task<string> Refund([OrchestrationTrigger] string request) => LanguageWorker.RunAsync(() =>
+        GrpcOrchestrationRunner.LoadAndRun<JsonNode, string>(
+            request, (context, end) => context.CallActivityAsync<string?>(nameof(Book), new Booking((string)end!["instanceId"]!, "refund")), Services));
+
+    [FunctionName(nameof(Book))]
+    public static Task<string> Book([ActivityTrigger] string json) =>
+        LanguageWorker.CallAsync(() => App.Books.BookAsync(JsonSerializer.Deserialize<Booking>(json, Json)!));
+
     [FunctionName(nameof(Counter))]
     public static Task<string> Counter([EntityTrigger] string request) =>
         LanguageWorker.CallAsync(() => GrpcEntityRunner.LoadAndRunAsync(request, new CounterEntity()));
@@ -117,6 +130,18 @@ public static class IsolatedApp
 
         public void Start(string id) =>
             Context.ScheduleNewOrchestration(nameof(Scenario), new Input("identity"), new StartOrchestrationOptions(id) { Version = "1" });
+    }
+
+    private sealed class IsolatedOrder(TaskOrchestrationContext context) : OrderProgram(context.InstanceId)
+    {
+        protected override Task<string> CallAsync(Booking booking) => context.CallActivityAsync<string>(nameof(Book), booking);
+
+        protected override Task CallTwiceAsync(string child) =>
+            context.CallSubOrchestratorAsync(nameof(Order), TaskOptions.FromRetryPolicy(new RetryPolicy(2, Backoff)).WithInstanceId(child));
+
+        protected override Task EventAsync(string name) => context.WaitForExternalEvent<object>(name);
+
+        protected override Task TimerAsync(TimeSpan time, CancellationToken cancellation) => context.CreateTimer(time, cancellation);
     }
 
     private sealed class Interpreter : TaskOrchestrator<ProgramInput, List<string>?>

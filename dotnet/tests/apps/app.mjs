@@ -5,6 +5,7 @@ import { basename, dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runSteps } from "./interpreter.mjs";
+import { runOrder } from "./orders.mjs";
 
 // The libraries are installed outside the sources. Unlike an import, require searches NODE_PATH.
 const require = createRequire(import.meta.url);
@@ -195,6 +196,14 @@ df.app.orchestration("Scenario", function* ({ df: context }) {
 df.app.orchestration("Interpret", function* ({ df: context }) {
   const { Prefix, Steps, Notes } = context.getInput();
   return yield* runSteps(context, Prefix, Steps, Notes);
+});
+
+df.app.orchestration("Order", function* ({ df: context }) {
+  return yield* runOrder(context, twice);
+});
+
+df.app.orchestration("Refund", function* ({ df: context }) {
+  yield context.callActivity("Book", { order: context.getInput().instanceId, action: "refund" });
 });
 
 async function runClient(binding) {

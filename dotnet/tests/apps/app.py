@@ -12,6 +12,7 @@ import azure.durable_functions as df
 from azure.functions.durable_functions import ActivityTriggerConverter
 from azure.functions.meta import Datum
 from interpreter import run_steps
+from orders import run_order
 
 DATE_LIKE = "2024-01-02T03:04:05.000Z"
 MOMENT = timedelta(milliseconds=200)
@@ -33,6 +34,12 @@ def flaky(step):
     if attempts[step["key"]] <= step["number"]:
         raise TimeoutError("no answer from the bank")
     return attempts[step["key"]]
+
+
+@app.function_name("Refuse")
+@app.activity_trigger(input_name="message")
+def refuse(message):
+    raise ConnectionError(message)
 
 
 class CardDeclined(Exception):
@@ -157,6 +164,18 @@ def scenario(context):
 def interpret(context):
     given = context.get_input()
     return (yield from run_steps(context, given["Prefix"], given["Steps"], given["Notes"]))
+
+
+@app.function_name("Order")
+@app.orchestration_trigger(context_name="context")
+def order(context):
+    return (yield from run_order(context, df.RetryOptions(10, 2)))
+
+
+@app.function_name("Refund")
+@app.orchestration_trigger(context_name="context")
+def refund(context):
+    yield context.call_activity("Book", {"order": context.get_input()["instanceId"], "action": "refund"})
 
 
 async def run_client(binding):
