@@ -16,6 +16,7 @@ use super::{
     ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls, timer_shift,
 };
 use crate::command::RepairOptions;
+use crate::decide::instances::backlog;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
 /// What the turn after the repair must know.
@@ -29,6 +30,8 @@ pub(crate) struct ExpectedTurn {
     pub(crate) last_turn: u32,
     /// The timers and events since the last steps began.
     pub(crate) arrivals: Vec<usize>,
+    /// Whether a step runs again, so that no event may wait in a backlog.
+    pub(crate) needs_all_events: bool,
     /// These are the fields of [`RepairTurn`](crate::state::RepairTurn).
     pub(crate) is_after_bug: bool,
     pub(crate) needs_reported_end: bool,
@@ -70,6 +73,8 @@ fn check_state(
     let refuse = |reason| Err((reason, Vec::new()));
     match record.phase() {
         Phase::Failed if record.dropped_events > 0 => refuse(SkipReason::EventsDropped),
+        // Nothing says any more which step has failed, so the code could begin it like a new one.
+        Phase::Failed if record.lacks_requests => refuse(SkipReason::InterruptedRepair),
         Phase::Failed => check_allowed(history, history.stored.saturating_sub(1), Some(options)),
         // Its children would have to wait for a turn that does not come.
         Phase::Active if record.is_suspended() || record.is_held() => refuse(SkipReason::OpenStep),
@@ -198,6 +203,15 @@ impl Continuation<'_> {
         if self.turn.repeated.is_empty() && !repeats_child {
             return self.check_old_code();
         }
+
+        let unread = arrivals.iter().map(|it| &history.steps[*it]);
+        let unread =
+            unread.filter(|it| it.kind == StepKind::EventReceived && it.first >= history.stored);
+        let unread_bytes = unread.map(|it| history.encoded[it.first].len() as u64).sum();
+        if !backlog::can_arrive_at_once(self.record.history_bytes, unread_bytes) {
+            return Err((SkipReason::TooManyEvents, Vec::new()));
+        }
+        self.turn.needs_all_events = true;
 
         let is_timeout =
             |step: &Step| step.kind == StepKind::Timer && (step.last.is_some() || is_overdue(step));

@@ -303,6 +303,10 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "128")]
     pub repair_turn: Option<Box<RepairTurn>>,
+    /// Set while a repair has removed requests from the history, and the code has neither made them again nor gone on without them.
+    #[doc(hidden)]
+    #[prost(bool, tag = "129")]
+    pub lacks_requests: bool,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

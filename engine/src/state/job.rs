@@ -359,4 +359,10 @@ pub enum SkipReason {
     /// The orchestration has failed, so its cancellation could no longer start its handler.
     #[doc(hidden)]
     NeedsHandler = 33,
+    /// The code has failed in the turn after a repair, before it requested the repeated steps.
+    #[doc(hidden)]
+    InterruptedRepair = 34,
+    /// The code could not get all unread events before its steps run again.
+    #[doc(hidden)]
+    TooManyEvents = 35,
 }

@@ -7,7 +7,8 @@ use super::Action;
 use crate::api::model::{Ending, InstanceStatus};
 
 /// What a cancellation or a termination does after a failure.
-pub(crate) const LATE_STOP_NOTE: &str = "the instance has already failed, and keeps this status; a repair now only finishes its compensation, and does not continue it";
+pub(crate) const LATE_STOP_NOTE: &str =
+    "the instance has already failed, and keeps this status; from now on, no repair continues it";
 
 /// A suspension stops only the code of the orchestrator.
 pub(crate) const SUSPENSION_NOTE: &str = "the server's retries go on during the suspension, so a failed activity can still succeed; to stop them, pause its name, or cancel the instance";

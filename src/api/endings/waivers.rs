@@ -212,3 +212,16 @@ impl Api {
         read::end_rules_of(&LocalRows(&self.0.metadata), hub).unwrap_or_default()
     }
 }
+
+impl HubView {
+    /// Whether a running parent waits for the compensation of a child whose handler has failed, or was terminated.
+    pub(crate) async fn awaits_stopped_handler(&self, parent: &str) -> Result<bool, Status> {
+        if !self.api.has_obstacles(self.id) {
+            return Ok(false);
+        }
+        let query = GetHead { at: InstanceKey::new(self.id, parent), steps: true };
+        let head = read_partition(self.api.0.partitions.of(self.id, parent), query).await?;
+        let mut handlers = head.steps.unwrap_or_default().compensations.into_values();
+        Ok(handlers.any(|it| is_terminal(it.status())))
+    }
+}

@@ -684,7 +684,7 @@ fn standstill_reason(
         && !record.is_terminating()
     {
         let mut reason = suspension_reason(since, &steps.suspension_reason, record.raised_events);
-        if !steps.retries.is_empty() {
+        if !steps.retries.is_empty() && record.unanswered_timer.is_none() {
             reason.text += " The server's retries go on, so a failed activity can still succeed.";
         }
         return Some(reason);

@@ -512,6 +512,8 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::MixedSteps => "One of the last steps may have lost a race against another.",
         SkipReason::MayHaveEnded => "A timer or an event may have ended the code.",
         SkipReason::EventsDropped => "The instance had no room to keep an event.",
+        SkipReason::TooManyEvents => "Too many events of the instance are unread.",
+        SkipReason::InterruptedRepair => "The code has failed before the step of the last repair.",
         SkipReason::NeedsHandler => {
             "The instance has failed, so its handler can no longer start. Terminate it instead."
         }

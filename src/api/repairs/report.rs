@@ -221,7 +221,7 @@ fn repeats(plan: &FamilyPlan, steps: &[AffectedSteps]) -> Vec<String> {
     }
     if !plan.handler_steps.is_empty() {
         texts.push(format!(
-            "handlers start from their beginning, so their completed steps run again{}",
+            "handlers start from their beginning, so their steps that may have taken effect run again{}",
             such_as(&plan.handler_steps)
         ));
     }

@@ -148,6 +148,9 @@ async fn no_advice_names_a_reset_of_the_parent() {
 async fn a_request_makes_one_pass_and_a_form_repeats_itself_while_handlers_run() {
     let (server, bank, _worker) = after_an_outage(true).await;
     line(&server, "hub limit default --activity refund --pause").await.code(0);
+    let parent = page(&server, "orchestrations/run").await;
+    assert!(parent.contains("Waiting for the compensation of child s1"), "{parent}");
+    assert!(parent.contains("/repair?id=run"), "{parent}");
     let post = async |body| {
         Request::new("POST /orchestrations/run/repair", body).send(server.addresses.http).await
     };
@@ -191,4 +194,22 @@ async fn a_job_repairs_the_matching_children_and_their_parent_once() {
 
     line(&server, "instance repair run --start-over").await.code(0).says("1 starts over (s3)");
     assert_each_is_paid_once(&server, &bank).await;
+}
+
+#[tokio::test]
+async fn the_dashboard_and_the_rest_api_keep_a_failed_payout_from_starting_over() {
+    let (server, bank, _worker) = after_an_outage(false).await;
+    assert!(page(&server, "orchestrations/s1").await.contains("/terminate?id=s1"));
+    assert!(page(&server, "terminate?id=s1").await.contains("has already failed"));
+    request(&server, "POST", "/hubs/default/terminate?id=s1", "").await;
+    assert!(page(&server, "orchestrations/s1").await.contains("terminated after its failure"));
+    let terminate = Request::new("POST /orchestrations/s2/terminate", json!({}));
+    terminate.send(server.addresses.http).await.warns(204, "has already failed");
+    assert_eq!(rest(&server, "/orchestrations/s2").await["ending"]["lateStop"], "terminated");
+
+    let done = line(&server, "instance repair run --start-over --output json").await.json();
+    assert_eq!(groups(&done), ["1 continues", "1 startsOver", "2 stays"]);
+    server.client().wait("run").await;
+    let balances: Vec<_> = bank.lock().unwrap().balances.values().copied().collect();
+    assert_eq!(balances, [1, 0, 0, 1, 1, 1]);
 }

@@ -32,6 +32,12 @@ async fn each_surface_shows_the_rule_and_a_wrong_one_gets_its_remedy() {
         .await
         .code(2)
         .says("yes, no or off");
+    assert!(
+        page(&server, "limit-lift?kind=orchestration&name=payout").await.contains("once stays")
+    );
+    let lift = Request::new("DELETE /limits/orchestration/payout", json!({}));
+    lift.send(server.addresses.http).await.warns(204, "once stays");
+    assert!(line(&server, "hub export default").await.out.contains("once = true"));
     line(&server, "hub limit default --orchestration payout --once off").await.code(0);
     assert!(!line(&server, "hub export default").await.out.contains("once"));
 }

@@ -259,6 +259,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         late_stop: _,
         events_of_handler: _,
         repair_turn: _,
+        lacks_requests: _,
         status: _,
         updated: _,
         completed: _,

@@ -103,7 +103,11 @@ impl Plan<'_> {
         if is_completed_root || record.handler_of.is_some() {
             return None;
         }
-        END_RULES.get(self.view, at.hub).filter(|it| it.on_cancel.len() + it.on_failure.len() > 0)
+        // The parent must hear of an unfinished compensation, even if its rule was removed meanwhile.
+        let is_due = self.has(Feature::AwaitedCompensations) && record.due_handler().is_some();
+        END_RULES
+            .get(self.view, at.hub)
+            .filter(|it| is_due || it.on_cancel.len() + it.on_failure.len() > 0)
     }
 
     /// Returns the history with the last turn and the kept events, which have no rows yet.

@@ -245,6 +245,23 @@ pub(crate) fn is_overtaken_by(
     !fits_completely(record) && (timer.is_retry_pause || is_timeout())
 }
 
+/// Whether a timer that fires now gets no turn until the events before it have left the backlog.
+pub(crate) fn delays(
+    rows: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    timer: &TimerRecord,
+) -> bool {
+    record.backlog_events() > 0
+        && !fits_completely(record)
+        && !is_overtaken_by(rows, at, record, timer)
+}
+
+/// Whether a history leaves room for results if it gets these external events without a backlog.
+pub(crate) fn can_arrive_at_once(history_bytes: u64, event_bytes: u64) -> bool {
+    event_bytes <= PORTION_BYTES || history_bytes + event_bytes <= HISTORY_BYTES
+}
+
 /// Whether the whole backlog can arrive during a step. An inherited one never does: it would fill the history in each
 /// generation, and leave no room for a large result.
 fn fits_completely(record: &InstanceRecord) -> bool {

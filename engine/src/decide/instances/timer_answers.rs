@@ -13,6 +13,7 @@
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
+use super::backlog;
 use super::turn::TurnCommit;
 use crate::decide::Plan;
 use crate::event::{event_type, is_fired_timer};
@@ -44,6 +45,10 @@ impl Plan<'_> {
         if record.pending <= 1 || TASKS.with((at, record.generation)).is_empty(self.view) {
             return false;
         }
+        // The backlog waits for the activity, so the activity must not wait for this timer.
+        if backlog::delays(self.view, at, record, timer) {
+            return false;
+        }
         let ends_below = if timer.later_steps > 0 { timer.later_steps } else { record.next_number };
         record.unanswered_timer = record.unanswered_timer.max(Some(ends_below));
         true
@@ -72,7 +77,10 @@ impl TurnCommit {
         ends_below = ends_below.max(held.unwrap_or(0));
         plan.end_retries(at, record, ends_below);
 
-        let waiting = || read::inbox_one_by_one(plan.view, at, self.processed);
+        let waiting = || {
+            read::inbox_one_by_one(plan.view, at, self.processed)
+                .take_while(|(it, _)| !it.is_in_backlog())
+        };
         if held.is_some() && !waiting().any(|(_, event)| is_fired_timer(&event)) {
             record.unanswered_timer = None;
             send_held_attempts(plan, at, record);

@@ -208,6 +208,15 @@ impl TurnCommit {
             // Each history contains `executionStarted` (R3.25).
             appended.extend(read::first_event(plan.view, &at));
         }
+        // The repair has removed steps from the history. Without its event, a handler would trust the remaining ones.
+        if record.rewinding
+            && plan.has(Feature::RepairTurns)
+            && let Some((_, rewound)) =
+                read::inbox_one_by_one(plan.view, &at, None).find(|(_, it)| read::is_rewound(it))
+        {
+            record.hidden.push(record.history_events + appended.len() as u32);
+            appended.push(rewound);
+        }
         let end = wire::ExecutionCompletedEvent {
             orchestration_status: OrchestrationStatus::Terminated.into(),
             result: event.input.clone(),
@@ -237,7 +246,7 @@ impl TurnCommit {
                     self.mark_repeated_request(id);
                 }
                 self.record.renewed_timers.clear();
-                self.stop_repaired_children(plan);
+                self.finish_repair(plan);
                 if !ends {
                     self.decide_retries(plan, received, first_step);
                 }

@@ -20,7 +20,9 @@ use crate::decide::instances::retries::overtaken_before_repair;
 use crate::decide::instances::start::{new_execution_id, start_by_message};
 use crate::decide::legacy::take_back::earlier_attempt;
 use crate::event::{EventCategory, EventExtension, NO_ID, history, time_of};
-use crate::repair::{ChildNeed, History, RESET_TAG, Rewrite, StepKind, StepRef, timer_shift};
+use crate::repair::{
+    ChildNeed, ExpectedTurn, History, RESET_TAG, Rewrite, Step, StepKind, StepRef, timer_shift,
+};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
@@ -142,6 +144,7 @@ pub(crate) fn apply(
     };
     if let Some(expected) = &rewrite.turn {
         record.repair_turn = Some(Box::new(plan.repair_turn(&past, expected)));
+        record.lacks_requests = !expected.repeated.is_empty();
     } else if !plan.predates(Feature::ServerRetries) {
         record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
     }
@@ -194,7 +197,10 @@ pub(crate) fn apply(
     }
     for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
         record.pending += u32::from(EventCategory::of(&event) == EventCategory::Answer);
-        plan.add_to_inbox(at, &mut record, event);
+        match rewrite.turn.as_ref().is_some_and(|it| it.needs_all_events) {
+            true => plan.add_before_backlog(at, &mut record, event),
+            false => plan.add_to_inbox(at, &mut record, event),
+        }
     }
     let mut deadline = plan.new_deadline(at, &record, plan.clock);
     if let Some(kept) = kept {
@@ -333,17 +339,24 @@ fn continue_steps(
         deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
         ..it.of_child()
     });
+    // The open timers get their numbers first, and then the requests of the next turn.
+    let is_open_timer = |it: &&Step| it.kind == StepKind::Timer && it.last.is_none();
+    let timers = past.steps.iter().filter(is_open_timer).filter(|it| rewrite.keeps(it.first));
+    let first_request = record.next_number + timers.count() as u64;
+    let later_steps = |timer: &Step, turn: &ExpectedTurn| match timer.turn < turn.last_turn {
+        true => first_request,
+        false => first_request + (turn.repeated.len() + turn.harmless.len()) as u64,
+    };
     for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
         match (past.event(step.first), &step.child) {
             (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
-                let is_older = rewrite.turn.as_ref().is_some_and(|it| step.turn < it.last_turn);
                 let timer = TimerRecord {
                     format: FORMAT,
                     kind: TimerKind::Timer.into(),
                     due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
                     timer_id: past.events[step.first].event_id,
                     fire_at: created.fire_at,
-                    later_steps: if is_older { record.next_number + 1 } else { 0 },
+                    later_steps: rewrite.turn.as_ref().map_or(0, |turn| later_steps(step, turn)),
                     ..Default::default()
                 };
                 plan.store_timer(record.next_key(at), timer);

@@ -36,6 +36,8 @@ pub(crate) struct RepairVerdict {
     requested: BTreeMap<i32, RepeatedStep>,
     /// Whether the code has done something else, so that the steps do not run.
     is_stopped: bool,
+    /// Whether the code has requested all repeated steps, or goes on without them. Broken code can fail before it reaches them.
+    is_settled: bool,
     /// See [`RepairTurn::is_overtaken`].
     pub(crate) is_overtaken: bool,
 }
@@ -98,8 +100,11 @@ impl TurnCommit {
             expected.is_overtaken |= self.appended.iter().any(|event| is_fired_timer(event));
             self.record.repair_turn = Some(expected);
         } else {
-            self.repair =
-                RepairVerdict { requested, is_stopped, is_overtaken: expected.is_overtaken };
+            let is_repeated = |it: &&RepeatedStep| it.failure.is_some();
+            let has_all = requested.values().filter(is_repeated).count()
+                == expected.steps.iter().filter(is_repeated).count();
+            let (is_settled, is_overtaken) = (has_all || !ends, expected.is_overtaken);
+            self.repair = RepairVerdict { requested, is_stopped, is_settled, is_overtaken };
         }
         sorted
     }
@@ -128,8 +133,9 @@ impl TurnCommit {
         true
     }
 
-    /// Asks the children for their old ends, if the code has given them up.
-    pub(crate) fn stop_repaired_children(&mut self, plan: &mut Plan<'_>) {
+    /// Follows the actions of a turn. Asks the children for their old ends, if the code has given them up.
+    pub(crate) fn finish_repair(&mut self, plan: &mut Plan<'_>) {
+        self.record.lacks_requests &= !self.repair.is_settled;
         // A termination finds the children by their old references.
         if self.repair.is_stopped && !self.record.is_terminating() {
             plan.send_deferred_messages(&self.at, &mut self.record, true);

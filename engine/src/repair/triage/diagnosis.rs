@@ -244,13 +244,13 @@ impl GetDiagnosis {
     ) -> Vec<StepGroup> {
         // Version 0.1.2 would misread the newer effects.
         let knows_effects = options.has_repair_turn;
-        let is_unknown = |number: usize| {
-            let mut attempts = std::iter::successors(Some(number), |it| history.steps[*it].retries);
-            knows_effects && attempts.any(|it| history.has_unknown_outcome(&history.steps[it]))
-        };
         let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
         let own = own.map(|&(number, effect)| match effect {
-            StepEffect::Repeats if is_unknown(number) => (number, StepEffect::RepeatsUnknown),
+            StepEffect::Repeats
+                if knows_effects && may_have_taken_effect(history, &history.steps[number]) =>
+            {
+                (number, StepEffect::RepeatsUnknown)
+            }
             _ => (number, effect),
         });
         let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
@@ -297,10 +297,19 @@ fn later_steps(history: &History, last: &LastSteps<'_>, failed: &[usize]) -> Vec
     turns.min().map_or_else(Vec::new, |turn| last.steps_after(turn).collect())
 }
 
-/// The failed step of a handler should run again. That of an order may have paid.
+/// Whether an attempt of a failed step has an unknown outcome.
+fn may_have_taken_effect(history: &History, step: &Step) -> bool {
+    let mut attempts = std::iter::successors(Some(step), |it| Some(&history.steps[it.retries?]));
+    attempts.any(|it| history.has_unknown_outcome(it))
+}
+
+/// A step of a handler that has clearly failed should run again. That of an order may have paid.
 fn earlier_steps(history: &History, is_handler: bool) -> Vec<StepGroup> {
     let counts = |step: &Step| match is_handler {
-        true => history.failure(step).is_none(),
+        true => {
+            history.failure(step).is_none()
+                || (!step.is_retried && may_have_taken_effect(history, step))
+        }
         false => !step.is_retried,
     };
     let steps = history.steps.iter().enumerate();

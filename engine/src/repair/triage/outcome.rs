@@ -141,6 +141,10 @@ pub enum Problem {
     MayHaveEnded,
     /// See [`SkipReason::EventsDropped`].
     EventsDropped,
+    /// See [`SkipReason::TooManyEvents`]. This can also hold for its running parent.
+    TooManyEvents,
+    /// See [`SkipReason::InterruptedRepair`].
+    InterruptedRepair,
     /// It has failed inside a critical section.
     LocksLost,
     /// A rewind is refused for a rare reason.
@@ -197,6 +201,8 @@ impl Problem {
             SkipReason::MixedSteps => Problem::MixedSteps,
             SkipReason::MayHaveEnded => Problem::MayHaveEnded,
             SkipReason::EventsDropped => Problem::EventsDropped,
+            SkipReason::TooManyEvents => Problem::TooManyEvents,
+            SkipReason::InterruptedRepair => Problem::InterruptedRepair,
             SkipReason::LocksLost => Problem::LocksLost,
             SkipReason::Waived => Problem::Waived,
             _ => Problem::RewindRefused,

@@ -100,7 +100,10 @@ impl<'a> Walk<'a> {
             Some(SkipReason::WrongStatus) => Gate::Soon,
             Some(SkipReason::OpenStep) => Gate::Closed(Problem::ParentIsBusy),
             Some(
-                reason @ (SkipReason::TimedOut | SkipReason::MixedSteps | SkipReason::MayHaveEnded),
+                reason @ (SkipReason::TimedOut
+                | SkipReason::MixedSteps
+                | SkipReason::MayHaveEnded
+                | SkipReason::TooManyEvents),
             ) => Gate::Closed(Problem::of(reason)),
             Some(_) => Gate::Closed(Problem::ParentStays),
         };

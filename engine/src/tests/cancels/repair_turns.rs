@@ -5,8 +5,9 @@ use super::*;
 use crate::command::CompleteActivity;
 use crate::event;
 use crate::read::{TurnBudget, TurnEvents};
-use crate::repair::Problem::{EarlierOpenStep, MayHaveEnded};
+use crate::repair::Problem::{EarlierOpenStep, InterruptedRepair, MayHaveEnded, TooManyEvents};
 use crate::repair::Treatment::*;
+use crate::state::tables::TASKS;
 use crate::tests::repairs::partition::{fail, fail_with};
 
 const FAILURE: &str = "TaskFailed#-1(1) \"declined\"";
@@ -99,4 +100,94 @@ fn an_error_of_its_own_repeats_no_step_if_the_worker_hides_its_ends() {
         partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
         assert_eq!(partition.news().is_empty(), repeats, "{message:?}");
     }
+}
+
+#[test]
+fn code_that_fails_before_the_repeated_step_needs_a_person() {
+    for (request_of_step, treatment) in
+        [(vec![schedule_activity(1)], Continues), (Vec::new(), NeedsPerson(InterruptedRepair))]
+    {
+        let mut partition = failed_order(true);
+        partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+        partition.answer("a", [request_of_step, vec![fail("KeyError")]].concat());
+        partition.pass(request(&["a"], false, 2), &[("a", treatment)]);
+    }
+}
+
+impl TestPartition {
+    fn raise_large_events(&mut self, count: usize) {
+        for _ in 0..count {
+            assert!(
+                self.propose(raise_event("a", "order", Some("x".repeat(100_000).into()))).is_ok()
+            );
+        }
+    }
+}
+
+#[test]
+fn no_event_waits_in_a_backlog_while_the_repeated_step_runs() {
+    let mut partition = failed_order(true);
+    partition.raise_large_events(25);
+    partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+    assert_eq!(partition.next_turn("a").unwrap().new_events[1..].len(), 25);
+
+    let mut partition = failed_order(true);
+    partition.raise_large_events(35);
+    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(TooManyEvents))]);
+}
+
+impl TestPartition {
+    /// Lets an activity fail under a rule, fires the timers of the next ten seconds, and answers them with nothing. Returns whether
+    /// the activity gets a further attempt.
+    fn is_retried_after_timer(&mut self, item: &ActionKey) -> bool {
+        let (task, failure) = (task_id(item), Some(event::failure("Down", "")));
+        let result =
+            CompleteActivity { task, failure, retry_for: Some(i64::MAX), ..Default::default() };
+        self.propose(Command::CompleteActivity(result));
+        self.wait(10);
+        while self.next_turn("a").is_some() {
+            self.answer("a", Vec::new());
+        }
+        let open = TASKS.with(()).rows(&self.rows);
+        open.iter().any(|(item, task)| {
+            !task.retry.as_ref().unwrap().is_held
+                && !read::is_attempt_unwanted(&self.rows, item, task)
+        })
+    }
+}
+
+#[test]
+fn a_timer_behind_a_backlog_holds_no_attempt() {
+    let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
+    partition.answer("a", vec![timer(1, partition.now + 9 * SECOND)]);
+    let pay = partition.begin_activity("a", 2);
+    partition.raise_large_events(60);
+    assert!(partition.is_retried_after_timer(&pay));
+}
+
+#[test]
+fn after_a_repair_a_timer_ends_only_the_retries_of_the_step_beside_it() {
+    for is_later_step in [false, true] {
+        let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
+        let race = vec![timer(1, partition.now + 9 * SECOND), schedule_activity(2)];
+        let reserve = partition.answer("a", race).ready_activities().remove(0);
+        partition.fail_activity(&reserve);
+        partition.answer("a", vec![fail("TaskFailedError")]);
+        partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+        let mut step = partition.begin_activity("a", 2);
+        if is_later_step {
+            partition.complete_activity(&step, "");
+            step = partition.begin_activity("a", 3);
+        }
+        assert_eq!(partition.is_retried_after_timer(&step), is_later_step);
+    }
+}
+
+#[test]
+fn a_handler_learns_of_a_repair_that_has_had_no_turn() {
+    let mut partition = with_handler("n", true);
+    partition.fail_early("a");
+    partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+    partition.cancel("a", 60);
+    assert_eq!(partition.handler_input("a")["wasRepaired"], true);
 }

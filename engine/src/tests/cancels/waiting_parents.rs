@@ -54,3 +54,14 @@ fn a_parent_that_stops_begins_its_own_compensation() {
         assert_eq!(statuses(&input), ["failed"]);
     }
 }
+
+#[test]
+fn the_parent_waits_even_if_the_rule_was_removed_meanwhile() {
+    let mut partition = TestPartition::with_children(&["c"]);
+    partition.answer("c", end(Failed));
+    let handler = partition.handler_of("c");
+    partition
+        .change_rules(|rules| *rules = EndRules { revision: rules.revision, ..Default::default() });
+    partition.answer(&handler, end(Failed));
+    assert_eq!((partition.record("c").status(), partition.child_ends()), (Failed, (0, 0)));
+}

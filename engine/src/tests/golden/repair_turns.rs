@@ -50,6 +50,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(turn, &["0a00 1002 1801 2001 2801"]),
         record(step, &["0801 110200000000000000 190300000000000000 2004 2a00 3006"]),
         record(instance, &["e80701 f207020801 f80702 820800"]),
+        record(InstanceRecord { lacks_requests: true, ..Default::default() }, &["880801"]),
         record(diagnosis, &["5a00 6001 6a00 7200 7a00 820100"]),
         record(child, &["1a00 3801 4001 4801"]),
         record(CompleteTurn { reports_ends: true, ..Default::default() }, &["0a00 980101"]),

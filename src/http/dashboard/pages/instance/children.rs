@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use crate::api::model::{Execution, Step, StepKind, StepState};
+use crate::api::model::{Execution, HubView, Step, StepKind, StepState};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::number;
 use crate::input::words::quote;
@@ -15,11 +15,15 @@ pub(super) struct Children {
     total: usize,
     /// The ids of those that have failed.
     failed: Vec<String>,
+    /// Whether the orchestration waits for a child's compensation that has stopped.
+    have_stopped_compensation: bool,
 }
 
 impl Children {
-    pub(super) fn of(run: &Execution) -> Children {
-        let mut children = Children { total: 0, failed: Vec::new() };
+    pub(super) async fn of(hub: &HubView, run: &Execution) -> Children {
+        let have_stopped_compensation =
+            hub.awaits_stopped_handler(run.instance_id()).await.unwrap_or(false);
+        let mut children = Children { total: 0, failed: Vec::new(), have_stopped_compensation };
         for joined in run.joined_steps() {
             let step: &Step = &joined.whole;
             if step.kind != StepKind::Child {
@@ -34,7 +38,7 @@ impl Children {
     }
 
     pub(super) fn have_failure(&self) -> bool {
-        !self.failed.is_empty()
+        !self.failed.is_empty() || self.have_stopped_compensation
     }
 
     /// The sentence with the count and the link. Empty if no child has failed.

@@ -44,7 +44,7 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         true => panel::of_step(&page, &hub).await,
         false => Ok(panel::of_instance(&page, &instance, &run)),
     };
-    let children = Children::of(&run);
+    let children = Children::of(&hub, &run).await;
     let ancestors = title::ancestors(&page, &hub, &instance).await;
     let headline = headline::show(&page, &hub, &instance, &run, &children).await;
     page.live(id, html! {
