@@ -66,7 +66,7 @@ pub struct Diagnosis {
     /// What happens to its own steps if it continues.
     #[prost(message, repeated, tag = "9")]
     pub steps: Vec<StepGroup>,
-    /// The steps that may have taken effect, and that run again if it starts over.
+    /// The steps that run again if it starts over.
     #[prost(message, repeated, tag = "10")]
     pub earlier_steps: Vec<StepGroup>,
     /// The steps that are the cause of `refusal`, or else of `refusal_with_children`.
@@ -303,20 +303,16 @@ fn may_have_taken_effect(history: &History, step: &Step) -> bool {
     attempts.any(|it| history.has_unknown_outcome(it))
 }
 
-/// A step of a handler that has clearly failed should run again. That of an order may have paid.
+/// A step of a handler that has clearly failed has the effect `Repeats`, because it should run again. That of an order may have paid.
 fn earlier_steps(history: &History, is_handler: bool) -> Vec<StepGroup> {
-    let counts = |step: &Step| match is_handler {
-        true => {
-            history.failure(step).is_none()
-                || (!step.is_retried && may_have_taken_effect(history, step))
-        }
-        false => !step.is_retried,
+    let effect = |step: &Step| {
+        let has_clearly_failed =
+            history.failure(step).is_some() && !may_have_taken_effect(history, step);
+        if is_handler && has_clearly_failed { StepEffect::Repeats } else { StepEffect::RunsAgain }
     };
     let steps = history.steps.iter().enumerate();
-    groups(
-        history,
-        steps.filter(|(_, it)| it.kind.has_side_effects() && counts(it)).map(|(number, _)| number),
-    )
+    let steps = steps.filter(|(_, it)| it.kind.has_side_effects() && !it.is_retried);
+    merge(steps.map(|(number, step)| group(history, (number, effect(step)))))
 }
 
 fn events_at_start_over(

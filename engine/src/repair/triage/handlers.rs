@@ -7,6 +7,7 @@ use super::undoing::Undoing;
 use super::walk::{Gate, Outcome, Walk};
 use super::{FamilyPlan, Member, Problem, Treatment};
 use crate::command::{RepairOptions, RepairPlan, RepairWay};
+use crate::repair::StepEffect;
 use crate::state::InstanceRecord;
 
 impl<'a> Walk<'a> {
@@ -40,7 +41,12 @@ impl<'a> Walk<'a> {
                 return Treatment::NeedsPerson(Problem::HandlerHasCompletedChild);
             }
             None => {
-                self.result.handler_steps.extend(handler.found.earlier_steps.iter().cloned());
+                for steps in handler.found.earlier_steps.iter().cloned() {
+                    match steps.effect() {
+                        StepEffect::Repeats => self.result.steps.push(steps),
+                        _ => self.result.handler_steps.push(steps),
+                    }
+                }
                 self.announce_events(handler);
                 self.plan(handler, RepairWay::StartOver)
             }

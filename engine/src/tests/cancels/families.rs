@@ -360,6 +360,11 @@ fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
             partition.run_batch("@e@1", "2");
         }
         partition.answer(&handler, vec![fail("RuntimeError")]);
+        let preview = partition.plan_pass(request(&["a"], false, 1));
+        assert_eq!(
+            (preview.steps.len(), preview.handler_steps.len()),
+            (1, usize::from(goes_on_after_failure))
+        );
         partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
         let record = partition.record(&handler);
         assert_eq!((record.history_events == 0, record.earlier.len()), (goes_on_after_failure, 1));
