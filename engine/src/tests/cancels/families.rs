@@ -7,7 +7,7 @@ use crate::command::{COMMAND_SET, Feature, RepairOptions};
 use crate::read::Query as _;
 use crate::repair::Problem::*;
 use crate::repair::Treatment::{self, *};
-use crate::repair::{Family, FamilyPlan, FamilyRequest, History};
+use crate::repair::{Family, FamilyPlan, FamilyRequest, History, StepEffect};
 use crate::state::InstanceKey;
 use crate::tests::repairs::partition::{child, fail, lock};
 use crate::view::View;
@@ -361,10 +361,9 @@ fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
         }
         partition.answer(&handler, vec![fail("RuntimeError")]);
         let preview = partition.plan_pass(request(&["a"], false, 1));
-        assert_eq!(
-            (preview.steps.len(), preview.handler_steps.len()),
-            (1, usize::from(goes_on_after_failure))
-        );
+        let refunds = preview.steps.iter().filter(|it| it.effect() == StepEffect::Repeats);
+        assert_eq!(refunds.count(), 1);
+        assert_eq!(preview.handler_steps.len(), usize::from(goes_on_after_failure));
         partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
         let record = partition.record(&handler);
         assert_eq!((record.history_events == 0, record.earlier.len()), (goes_on_after_failure, 1));
