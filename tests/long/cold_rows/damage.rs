@@ -31,6 +31,11 @@ async fn read(client: &Client, id: &str) -> Result<bool, tonic::Status> {
     Ok(client.rpc().get_instance(request).await?.into_inner().exists)
 }
 
+/// A node sets the gauge once per second.
+async fn wait_for_end_of_alert(server: &TestServer) {
+    until("the node reports no damage", async || server.metric(DAMAGED).await == 0.0).await;
+}
+
 async fn wait_for_alert(server: &TestServer) {
     until("the node reports the damage", async || server.metric(DAMAGED).await == 1.0).await;
 }
@@ -215,7 +220,7 @@ async fn cluster_replaces_a_damaged_replica() {
     until_time(CLUSTER_LIMIT, "node 3 has a new replica", is_replaced).await;
     assert!(!file.exists());
     assert_node_has_orders(&cluster, 3).await;
-    assert_eq!(cluster.node(3).metric(DAMAGED).await, 0.0);
+    wait_for_end_of_alert(cluster.node(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -254,7 +259,7 @@ async fn cluster_replaces_two_damaged_replicas_one_after_the_other() {
     }
     for id in [2, 3] {
         assert_node_has_orders(&cluster, id).await;
-        assert_eq!(cluster.node(id).metric(DAMAGED).await, 0.0);
+        wait_for_end_of_alert(cluster.node(id)).await;
     }
 }
 

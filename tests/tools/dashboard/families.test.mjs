@@ -63,12 +63,14 @@ for (const rule of ["on-cancel:payout", "on-failure:payout"]) {
   await hub.api("PATCH", "/settings", { [rule]: "undo_order", [`undoes:${rule}`]: "yes" });
 }
 await hub.start("run", "run", SELLERS);
-await untilRunHas(125, 71);
+await untilRunHas(125, 1);
+await until("70 refunds have failed", async () => (await hub.api("GET", "/count?q=due:yes")).count === 70);
+await until("their payouts have failed", async () => (await hub.api("GET", "/count?q=name:payout+status:failed")).count === 71);
 OUTAGE.forEach(clearSignal);
 
 pageTest("The run counts its failed children, and each number of the plan leads to its instances.", async (page) => {
   await openRepair(page);
-  await shows(page, "#headline", /^71 of 200 children have failed\./);
+  await shows(page, "#headline", /^1 of 200 children has failed\.[^]*Waiting for the compensation of child payout-/);
   await shows(page, "table.plan", /70 run their handlers again/);
   await letThemStartOver(page);
   await shows(page, "#action p", /^Runs again: All steps of 70 undone instances/);
@@ -103,15 +105,16 @@ pageTest("After one click, the form waits for the refunds and goes on by itself.
   await letThemStartOver(page);
   await button(page, "Repair").click();
   await shows(page, "#action", /The repair waits for handlers, and then goes on\./);
-  await untilRunHas(194, 2);
+  // The seller with bad data fails again. Its handler refuses a repaired payout, so the run waits for it too.
+  await untilRunHas(194, 0);
 
   // Each pass replaces the form, so the next one must wait while axe-core examines it.
   const nextPass = await new Promise((resolve) => page.route(/\/repair\?/, resolve, { times: 1 }));
   assert.deepEqual(await findings(page), [], "the form that waits");
   clearSignal(slow);
   await loading(page, () => nextPass.continue());
-  await untilRunHas(195, 1);
-  await shows(page, "#headline", /^1 of 200 children has failed\./);
+  await untilRunHas(195, 0);
+  await shows(page, "#headline", /^Waiting for the compensation of child payout-s007\./);
 });
 
 pageTest("A second repair continues the corrected seller.", async (page) => {
