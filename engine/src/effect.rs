@@ -20,10 +20,18 @@ pub enum Effect {
         /// Whether the termination of the orchestration was requested.
         terminating: bool,
     },
-    /// A new generation has replaced a held one. Its next turn must not wait for the end of a pause.
+    /// A new generation has replaced a held one, or an operator has dropped an event. The next turn must not wait for its backoff.
     HoldEnded {
         /// The orchestration.
         at: InstanceKey,
+    },
+    /// An orchestration has continued as new.
+    #[doc(hidden)]
+    ContinuedAsNew {
+        /// The orchestration.
+        at: InstanceKey,
+        /// Its name.
+        name: String,
     },
     /// An activity waits for a worker.
     ActivityReady {

@@ -205,4 +205,13 @@ features! {
     /// The input of a handler omits the children that have never started.
     #[doc(hidden)]
     UnstartedChildren = 14;
+    /// The setting `hold-on`, the field `HoldTurn::is_bug`, the index of held orchestrations, and the deletion of a queued event.
+    #[doc(hidden)]
+    HeldBugs = 14;
+    /// The setting `keep-generations`, and the field `CompleteTurn::kept_generations`.
+    #[doc(hidden)]
+    KeptGenerations = 14;
+    /// The field `RepairOptions::to_end`. Each termination records a suspension that it ends.
+    #[doc(hidden)]
+    ResetsToEnd = 14;
 }

@@ -383,6 +383,10 @@ pub struct CompleteTurn {
     #[doc(hidden)]
     #[prost(bool, tag = "19")]
     pub reports_ends: bool,
+    /// If the turn continues as new: the number of histories to keep. If it is unset, only those stay that are kept already.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "20")]
+    pub kept_generations: Option<u32>,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

@@ -123,6 +123,10 @@ pub struct RepairOptions {
     #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub has_repair_turn: bool,
+    /// A reset ignores its step, and continues a terminated orchestration where it has stopped.
+    #[doc(hidden)]
+    #[prost(bool, tag = "9")]
+    pub to_end: bool,
 }
 
 impl RepairOptions {
@@ -161,7 +165,7 @@ impl Revision {
     }
 }
 
-/// Changes one open activity or timer, or the next attempt of an activity that waits for its retry.
+/// Changes one open activity or timer, the next attempt of an activity that waits for its retry, or a queued event.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ControlStep {
     /// Number of the task hub.
@@ -189,6 +193,10 @@ pub struct ControlStep {
     #[doc(hidden)]
     #[prost(message, optional, tag = "8")]
     pub unawaited: Option<super::TaskId>,
+    /// For [`StepControl::Drop`]: the hash of the event. Each turn can change the number of a queued event.
+    #[doc(hidden)]
+    #[prost(fixed64, tag = "9")]
+    pub event_hash: u64,
 }
 
 /// A change of one open step.
@@ -203,9 +211,12 @@ pub enum StepControl {
     Fail = 2,
     /// Fires a timer.
     Fire = 3,
+    /// Deletes an external event that no turn has stored.
+    #[doc(hidden)]
+    Drop = 4,
 }
 
-/// Records that a worker cannot replay an orchestration. The turn is discarded, and its events stay in the inbox.
+/// Records that a worker cannot replay an orchestration, or has met a bug. The turn is discarded, and its events stay in the inbox.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HoldTurn {
     /// The turn that has failed.
@@ -214,4 +225,8 @@ pub struct HoldTurn {
     /// The worker's error.
     #[prost(message, required, tag = "2")]
     pub failure: wire::TaskFailureDetails,
+    /// Whether the setting `hold-on` lists the type of the error.
+    #[doc(hidden)]
+    #[prost(bool, tag = "3")]
+    pub is_bug: bool,
 }

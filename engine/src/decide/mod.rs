@@ -29,7 +29,7 @@ use self::endings::{cancel, descendants, end_rules, purge, terminate, waivers};
 use self::entities::{call_entity, delete_entity, entity_batch, signal_entity};
 use self::hubs::{counts, freeze, permits, records, terms};
 use self::instances::{
-    activity, earlier_runs, key_room, raise_event, request_keys, retries, send_event, start,
+    activity, earlier_runs, holds, key_room, raise_event, request_keys, retries, send_event, start,
     suspend, timers, turn,
 };
 use self::repairs::{family, repair, step_control};
@@ -87,7 +87,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::Repair(command) => repair::repair(plan, command),
         Command::RepairFamily(command) => family::repair_family(plan, command),
         Command::ControlStep(command) => step_control::control_step(plan, command),
-        Command::HoldTurn(command) => turn::hold_turn(plan, command),
+        Command::HoldTurn(command) => holds::hold_turn(plan, command),
         Command::IndexChildren(command) => descendants::index_children(plan, command),
         Command::IndexTerms(_) => terms::index_terms(plan),
         Command::SendEvent(command) => send_event::send_event(plan, command),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::state::long_keys::child_key;
+use crate::state::long_keys::{child_key, held_key};
 use crate::state::tables::{
-    CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, INSTANCES, INSTANCES_BY_CREATION,
-    INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX, UNDOINGS,
+    CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, HELD_INSTANCES, INSTANCES,
+    INSTANCES_BY_CREATION, INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX, UNDOINGS,
 };
 use crate::state::terms::term_rows;
 use crate::state::{InstanceKey, InstanceRecord};
@@ -121,7 +121,7 @@ pub(super) fn delete_index_rows(
     Some(old)
 }
 
-/// Returns the keys of an instance in the indexes for lists, due ends and undoings. Returns no keys for an entity.
+/// Returns the keys of an instance in the indexes for lists, due ends, compensations and holds. Returns no keys for an entity.
 pub(crate) fn index_rows(
     at: &InstanceKey,
     record: &InstanceRecord,
@@ -132,6 +132,7 @@ pub(crate) fn index_rows(
     let ended = ended.map(|time| INSTANCES_BY_END.key((prefix, time, &at.instance)));
     let due = record.end_due().map(|time| DUE_ENDS.key((at.hub, time, &at.instance)));
     let undoing = record.undoing.as_ref().map(|it| UNDOINGS.key((at.hub, it.since, &at.instance)));
+    let held = held_key(at, record).map(|key| HELD_INSTANCES.key(key));
     let is_listed = !at.is_entity();
-    std::iter::once(created).chain(ended).chain(due).chain(undoing).filter(move |_| is_listed)
+    [Some(created), ended, due, undoing, held].into_iter().flatten().filter(move |_| is_listed)
 }

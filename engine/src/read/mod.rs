@@ -10,6 +10,7 @@ mod entities;
 mod entity;
 mod entity_locks;
 mod history;
+mod holds;
 mod hubs;
 mod idle_entities;
 mod inbox;
@@ -62,6 +63,11 @@ pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
+#[doc(hidden)]
+pub use holds::{
+    FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, QueuedEvent,
+    QueuedEventsAnswer, held_instances,
+};
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, frozen_hubs, has_instances, hub, hub_frozen, hubs};
 #[doc(hidden)]

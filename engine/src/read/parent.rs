@@ -43,6 +43,13 @@ impl ParentAnswer {
         self.can_go_on() && (status == Failed || (status == Completed && !self.has_result))
     }
 
+    /// Whether the parent has got the failure of a child that has stopped, or will get it.
+    #[doc(hidden)]
+    pub fn gets_failure(self) -> bool {
+        self.has_result
+            || (self.status.is_some() && self.status() != OrchestrationStatus::Completed)
+    }
+
     /// Whether the parent is unfinished or has failed, and its current generation has the child.
     #[doc(hidden)]
     pub fn can_go_on(self) -> bool {

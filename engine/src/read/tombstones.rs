@@ -112,7 +112,8 @@ pub(crate) fn tombstone_rows(
     let unlisted = &histories - &record.stored_generations().collect();
     let mut marked: Vec<_> = unlisted.iter().map(|it| HistoryRows::of(at, *it).range()).collect();
     let mut first = 0;
-    let kept = record.earlier.iter().map(|it| it.generation).filter(|it| *it <= last);
+    let replaced = record.replaced_executions();
+    let kept = replaced.iter().map(|it| it.generation).filter(|it| *it <= last);
     for generation in kept.chain([last + 1]) {
         if first < generation {
             marked.push(range(&HISTORY_BY_INSTANCE, at, first, generation - 1));

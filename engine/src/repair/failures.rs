@@ -1,9 +1,13 @@
 //! Tells from the error of an orchestration where it comes from. Rewinds depend on these results, so they must never change.
 
+use bytes::Bytes;
+use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, TaskFailureDetails};
 
 use super::History;
+use crate::event::event_type;
 use crate::read::wraps_step_error;
+use crate::state::type_name;
 
 /// Whether a worker reports with this failure that its code does not fit the history.
 ///
@@ -41,6 +45,31 @@ pub(super) fn is_step_error(error: &TaskFailureDetails) -> bool {
         || error.error_message.starts_with("task failed with an error")
 }
 
+/// Whether the error of an orchestrator comes from one of its steps. `events` are those of its history and of its turn.
+///
+/// Most SDKs wrap such an error. Three setups of .NET and Node pass it on as it is, so it has the type and the message of the step.
+/// A cause proves nothing, because a bug in the code that handles a failure has that failure as its cause.
+pub fn comes_from_step<'a>(
+    error: &TaskFailureDetails,
+    events: impl IntoIterator<Item = &'a Bytes>,
+) -> bool {
+    let is_same = |failure: &TaskFailureDetails| {
+        type_name(&failure.error_type) == type_name(&error.error_type)
+            && failure.error_message == error.error_message
+    };
+    let mut failures = events.into_iter().filter_map(|event| match event_type(event)? {
+        EventType::TaskFailed(it) => it.failure_details,
+        EventType::SubOrchestrationInstanceFailed(it) => it.failure_details,
+        EventType::EntityOperationFailed(it) => it.failure_details,
+        _ => None,
+    });
+    is_step_error(error) || failures.any(|failure| causes(&failure).any(is_same))
+}
+
+fn causes(error: &TaskFailureDetails) -> impl Iterator<Item = &TaskFailureDetails> {
+    std::iter::successors(Some(error), |it| it.inner_failure.as_deref())
+}
+
 /// Whether an error is certainly that of a step. Unlike [`is_step_error`], this knows Functions apps, and trusts no `AggregateException`,
 /// with which .NET also reports a timeout.
 pub(super) fn names_failed_step(error: &TaskFailureDetails) -> bool {
@@ -54,9 +83,8 @@ pub(super) fn names_failed_step(error: &TaskFailureDetails) -> bool {
 
 /// Whether an error, or one of its causes, contains the message of `failure`.
 pub(super) fn quotes(error: &TaskFailureDetails, failure: &TaskFailureDetails) -> bool {
-    let mut causes = std::iter::successors(Some(error), |it| it.inner_failure.as_deref());
     !failure.error_message.is_empty()
-        && causes.any(|it| it.error_message.contains(&failure.error_message))
+        && causes(error).any(|it| it.error_message.contains(&failure.error_message))
 }
 
 /// Like [`quotes`], but not for a blank message. The Functions extension turns an empty one into a space, which any sentence contains.

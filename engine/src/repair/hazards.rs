@@ -48,6 +48,8 @@ impl Hazards {
     /// so the order would ship without money. The engine cannot know that, but it can show the event to the operator.
     pub(super) fn of(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Hazards {
         let before_reset = |number| rewrite.step.is_some_and(|target| number < target);
+        // A reset to the end forgets nothing that the code has done.
+        let forgets = rewrite.step.is_some() && !rewrite.is_to_end;
         let arrives = |event: usize| rewrite.inbox.binary_search(&event).is_ok();
         // A step and its timeout begin in the same turn.
         let fired_timers = history.steps.iter().filter(|it| {
@@ -70,7 +72,7 @@ impl Hazards {
             late_stop: record.late_stop.map(|_| history.instance.clone()).unwrap_or_default(),
             undone_with: record.undone_with.clone(),
             kept_events: steps(history, |number, step| {
-                before_reset(number) && step.kind == StepKind::EventReceived
+                forgets && before_reset(number) && step.kind == StepKind::EventReceived
             }),
             late_events: steps(history, |_, step| {
                 let is_event = step.kind == StepKind::EventReceived;
@@ -91,9 +93,7 @@ impl Hazards {
                 let has_fired = step.kind == StepKind::Timer && step.last.is_some();
                 is_forgotten && has_fired && !rewrite.renewed_timers.contains_key(&number)
             }),
-            earlier_repairs: steps(history, |_, step| {
-                rewrite.step.is_some() && step.kind == StepKind::Rewind
-            }),
+            earlier_repairs: steps(history, |_, step| forgets && step.kind == StepKind::Rewind),
         }
     }
 

@@ -21,7 +21,7 @@ use durahub_proto::wire::{
 };
 use prost::Message as _;
 
-use super::failures::{is_step_error, nondeterminism_in, quotes_a_step};
+use super::failures::{comes_from_step, is_step_error, nondeterminism_in, quotes_a_step};
 use super::{History, Step, StepKind};
 use crate::command::TurnId;
 use crate::event::failure;
@@ -104,6 +104,24 @@ pub fn filter_last_turn(
 /// Whether the answer of a worker ends the generation.
 pub fn ends_generation(actions: &[OrchestratorAction]) -> bool {
     actions.iter().any(|it| end_of(it).is_some())
+}
+
+/// Returns the error with which a turn fails the orchestration, if it is the orchestrator's own and `is_listed` accepts its type.
+///
+/// A requested termination decides such a turn anyway, so it must not wait for a fix.
+pub fn listed_error(
+    view: &dyn View,
+    turn: &TurnId,
+    actions: &[OrchestratorAction],
+    is_listed: impl Fn(&str) -> bool,
+) -> Option<TaskFailureDetails> {
+    let error = actions.iter().find_map(end_of)?.failure_details.as_ref();
+    let error = error.filter(|it| is_listed(&it.error_type))?;
+    let at = turn.at();
+    let record = read::active(view, &at, turn.generation).filter(|it| !it.is_terminating())?;
+    let mut events = read::events(view, &at, record.generation, record.history_events);
+    events.extend(read::inbox(view, &at, None).into_iter().map(|(_, event)| event));
+    (!comes_from_step(error, &events)).then(|| error.clone())
 }
 
 /// Returns an error if an action of a last turn has the id of another step. The code then has lost a step that the history has.

@@ -22,22 +22,25 @@ mod retries;
 mod retry_timers;
 mod rewind;
 mod steps;
+mod to_end;
 mod triage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
 use crate::decide::legacy::take_back;
-use crate::state::{InstanceRecord, Request, SkipReason};
+use crate::state::{InstanceRecord, Request, Rerun, SkipReason};
 
 pub(crate) use continuation::ExpectedTurn;
+#[doc(hidden)]
+pub use failures::comes_from_step;
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
 #[doc(hidden)]
 pub use hazards::Hazards;
 pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
 #[doc(hidden)]
-pub use last_turn::{ends_generation, misplaced_action};
+pub use last_turn::{ends_generation, listed_error, misplaced_action};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
 #[doc(hidden)]
@@ -102,6 +105,9 @@ pub enum ChildNeed {
     /// Nothing, because the parent forgets the child. The child and its descendants must have ended, because the next
     /// start may use their ids again.
     Ended = 2,
+    /// Like `AnyResult`, but a terminated child continues where it has stopped.
+    #[doc(hidden)]
+    Continuation = 3,
 }
 
 /// The changes of a repair. Events are indices in [`History::events`], and steps are indices in [`History::steps`].
@@ -126,6 +132,8 @@ pub(crate) struct Rewrite {
     pub(crate) renewed_timers: BTreeMap<usize, i64>,
     /// Set if the next turn decides whether the removed requests run.
     pub(crate) turn: Option<ExpectedTurn>,
+    /// Whether this is a reset that only takes a termination back.
+    pub(crate) is_to_end: bool,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.
@@ -143,6 +151,11 @@ impl Rewrite {
         let default = (record.kept_events > 0).then(RepairOptions::default);
         let options = options.or(default.as_ref());
         match step {
+            Some(_) if options.is_some_and(|it| it.to_end) => {
+                Rewrite::checked(history, record, Request::Reset, || {
+                    to_end::rewrite(history, record, options)
+                })
+            }
             Some(step) => Rewrite::checked(history, record, Request::Reset, || {
                 reset::reset(history, record, step, options)
             }),
@@ -215,6 +228,11 @@ impl Rewrite {
             rewrite.children.extend(step.child.as_ref().map(|_| (number, ChildNeed::Ended)));
         }
         rewrite
+    }
+
+    /// The row in the table of obstacles. A reset to the end repeats no completed step, so it counts as a rewind.
+    pub(crate) fn rerun(&self) -> Rerun {
+        if self.step.is_some() && !self.is_to_end { Rerun::Reset } else { Rerun::Rewind }
     }
 
     pub(crate) fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {

@@ -12,7 +12,7 @@ use crate::command::{RepairOptions, Revision};
 use crate::event::time_of;
 use crate::read::{self, EarlierGenerations, excerpt};
 use crate::state::message::ParentRef;
-use crate::state::{InstanceKey, InstanceRecord, Rerun, SkipReason};
+use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
 use crate::view::View;
 
 /// A preview searches the start of a child among this many messages. Beyond them, it takes a missing child for a purged one.
@@ -234,7 +234,15 @@ impl GetRepair {
             (ChildNeed::NewResult, Terminated | Canceled) => true,
             (ChildNeed::Ended, _) if record.is_terminal() => true,
             (ChildNeed::Ended, _) => return refusal(SkipReason::RunningChild),
-            (ChildNeed::AnyResult, Failed | Terminated | Canceled) => {
+            (ChildNeed::Continuation, Terminated | Canceled) => false,
+            // Its termination would reach the parent after the reset.
+            (ChildNeed::Continuation, _)
+                if !record.is_terminal()
+                    && (self.has_message || record.phase() != Phase::Active) =>
+            {
+                return refusal(SkipReason::Terminating);
+            }
+            (ChildNeed::AnyResult | ChildNeed::Continuation, Failed | Terminated | Canceled) => {
                 return RepairAnswer { keeps_failure: true, ..answer };
             }
             _ => return answer,
@@ -258,8 +266,9 @@ impl GetRepair {
                 None => check_wrapped_cause(&history, options).map(|()| rewrite),
             })
         };
-        if rewrite.is_ok()
-            && let Some(refused) = self.answer_with_obstacle(view, &record, is_forgotten)
+        if let Ok(rewrite) = &rewrite
+            && let rerun = if is_forgotten { Rerun::Restart } else { rewrite.rerun() }
+            && let Some(refused) = self.answer_with_obstacle(view, &record, rerun)
         {
             return RepairAnswer { refusal: refused.refusal, undone: refused.undone, ..answer };
         }
@@ -318,14 +327,9 @@ impl GetRepair {
         &self,
         view: &dyn View,
         record: &InstanceRecord,
-        starts_over: bool,
+        rerun: Rerun,
     ) -> Option<RepairAnswer> {
-        let rerun = match &self.step {
-            _ if self.is_copy => Rerun::Copy,
-            _ if starts_over => Rerun::Restart,
-            Some(_) => Rerun::Reset,
-            None => Rerun::Rewind,
-        };
+        let rerun = if self.is_copy { Rerun::Copy } else { rerun };
         let rules = read::end_rules_of(view, self.at.hub).filter(|_| self.has_obstacles)?;
         let reason = record.obstacle(rerun, &rules)?;
         let handler = record.due_handler().cloned();
@@ -351,8 +355,11 @@ impl GetRepair {
         if starts_again && is_replaced && self.options.is_some() {
             return refusal(SkipReason::ChildReplaced);
         }
+        if self.need() == ChildNeed::Continuation {
+            return refusal(SkipReason::ChildPurged);
+        }
         if let Some(other) = other.filter(|_| starts_again)
-            && let Some(refused) = self.answer_with_obstacle(view, other, true)
+            && let Some(refused) = self.answer_with_obstacle(view, other, Rerun::Restart)
         {
             return refused;
         }
@@ -411,7 +418,7 @@ impl GetRepair {
             let query = GetRepair {
                 has_message: step.last.is_none() && receivers.contains(&at),
                 at,
-                step: None,
+                step: (*need == ChildNeed::Continuation).then(StepRef::default),
                 parent: Some(ParentRef {
                     instance: self.at.instance.clone(),
                     link: child.link(item),

@@ -31,15 +31,32 @@ pub(super) fn reset(
     if !record.accepts(Request::Reset) {
         return Err((SkipReason::Terminating, Vec::new()));
     }
-    let end = history.steps[target].first;
+    let renews_timers = options.is_some_and(|it| it.renews_timers);
+    let start = Rewrite {
+        end: history.steps[target].first,
+        renewed_timers: if renews_timers {
+            renewed_timers(history, target)
+        } else {
+            BTreeMap::new()
+        },
+        ..Default::default()
+    };
+    forget_from(history, record, target, start, options)
+}
+
+/// Completes `start`, which says where the history ends. `target` is the first step that is forgotten.
+pub(super) fn forget_from(
+    history: &History,
+    record: &InstanceRecord,
+    target: usize,
+    start: Rewrite,
+    options: Option<&RepairOptions>,
+) -> Result<Rewrite, Refusal> {
     let is_open_call = |step: &Step| step.kind == StepKind::EntityCall && step.last.is_none();
     // A forgotten call and its repetition have the same request id, so their results could not be told apart.
     let keeps_calls =
         knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
-    let mut rewrite = Rewrite { end, step: Some(target), keeps_calls, ..Default::default() };
-    if options.is_some_and(|it| it.renews_timers) {
-        rewrite.renewed_timers = renewed_timers(history, target);
-    }
+    let mut rewrite = Rewrite { step: Some(target), keeps_calls, ..start };
     let dropped =
         options.map_or_else(|| Ok(BTreeSet::new()), |it| dropped_events(history, target, it))?;
     // The orchestrator sends its events to itself again, so they must not also arrive from the old history.

@@ -37,6 +37,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (ENTITIES_BY_CHANGE.prefix(), |it, row| it.move_by_cursor(ENTITIES_BY_CHANGE.parse(&row.key)?, row)),
     (DUE_ENDS.prefix(), |it, row| it.move_by_cursor(DUE_ENDS.parse(&row.key)?, row)),
     (UNDOINGS.prefix(), |it, row| it.move_by_cursor(UNDOINGS.parse(&row.key)?, row)),
+    (HELD_INSTANCES.prefix(), Repartition::move_held),
     (CONTENDED_ENTITIES.prefix(), |it, row| it.move_with(&CONTENDED_ENTITIES.parse(&row.key)?, row)),
     // This prefix also covers `ENTITY_QUEUES` and `LOCK_REQUESTS`.
     (QUEUED_ENTITIES.prefix(), |it, row| it.move_with(&QUEUED_ENTITIES.parse(&row.key)?, row)),
@@ -116,6 +117,11 @@ impl Repartition {
     fn move_with_child(&mut self, row: Row) -> Option<()> {
         let (hub, _parent, child) = CHILDREN_BY_PARENT.parse(&row.key)?;
         self.move_with(&InstanceKey::new(hub, child), row)
+    }
+
+    fn move_held(&mut self, row: Row) -> Option<()> {
+        let (hub, _group, instance) = HELD_INSTANCES.parse(&row.key)?;
+        self.move_with(&InstanceKey::new(hub, instance), row)
     }
 
     fn move_listed(&mut self, index: &ListIndex, row: Row) -> Option<()> {

@@ -126,7 +126,7 @@ pub struct InstanceRecord {
     /// The generation with which the orchestration was created, if it is not the current one. 0 if it is unknown.
     #[prost(uint64, optional, tag = "81")]
     pub first_generation: Option<u64>,
-    /// Set while the workers cannot replay the history.
+    /// Set while the workers cannot replay the history, or meet a bug.
     #[prost(message, optional, boxed, tag = "82")]
     pub hold: Option<Box<Hold>>,
     /// Whether the number of held orchestrations includes this one. Only `evolve` writes this field.
@@ -307,6 +307,11 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "129")]
     pub lacks_requests: bool,
+    /// The generations that have continued as new and whose histories are still stored, the oldest first. They are not in
+    /// `earlier`, because no child or message of theirs belongs to the current generation.
+    #[doc(hidden)]
+    #[prost(message, repeated, tag = "130")]
+    pub kept_generations: Vec<EarlierExecution>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -375,7 +380,7 @@ impl InstanceRecord {
 
     /// The generations whose histories are stored, the oldest first.
     pub(crate) fn stored_generations(&self) -> impl Iterator<Item = u64> {
-        self.earlier.iter().map(|it| it.generation).chain([self.generation])
+        self.replaced_executions().into_iter().map(|it| it.generation).chain([self.generation])
     }
 
     /// Returns the key of the next task, timer or child of this orchestration.

@@ -365,4 +365,19 @@ pub enum SkipReason {
     /// The code could not get all unread events before its steps run again.
     #[doc(hidden)]
     TooManyEvents = 35,
+    /// Only a terminated orchestration can continue where it has stopped.
+    #[doc(hidden)]
+    NotTerminated = 36,
+    /// The orchestration was cancelled, so it must not continue where it has stopped.
+    #[doc(hidden)]
+    Cancelled = 37,
+    /// The handler of the orchestration has begun a step.
+    #[doc(hidden)]
+    HandlerHasBegun = 38,
+    /// The parent of this terminated child has got its failure, or will get it.
+    #[doc(hidden)]
+    ParentHasFailure = 39,
+    /// A terminated child was purged, so it could only start from its beginning.
+    #[doc(hidden)]
+    ChildPurged = 40,
 }

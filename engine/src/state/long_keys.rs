@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use super::keys::KEY_BYTES;
 use super::tables::{CHILDREN_BY_PARENT, LIMIT_COUNTERS, LOCK_REQUEST, LOCK_REQUESTS, REQUEST_IDS};
-use super::{GenerationRef, InstanceKey, LockOwner};
+use super::{GenerationRef, InstanceKey, InstanceRecord, LockOwner};
 
 /// Maximum size of the id of an instance. No older version could store a longer one.
 pub(crate) const ID_BYTES: usize = 2048;
@@ -31,6 +31,15 @@ pub(crate) fn child_key<'a>(parent: &str, child: &'a InstanceKey) -> (u32, Strin
     let fits = CHILDREN_BY_PARENT.key((child.hub, parent, &child.instance)).len() <= KEY_BYTES;
     let parent = if fits { parent.to_owned() } else { hash_text(parent) };
     (child.hub, parent, &child.instance)
+}
+
+/// Returns the fields of an orchestration's key in [`HELD_INSTANCES`](super::tables::HELD_INSTANCES), if it has one.
+pub(crate) fn held_key<'a>(
+    at: &'a InstanceKey,
+    record: &InstanceRecord,
+) -> Option<(u32, String, &'a str)> {
+    let hold = record.hold.as_ref().filter(|it| it.is_indexed)?;
+    Some((at.hub, hash_text(&format!("{}\n{}", record.name, hold.error_name())), &at.instance))
 }
 
 /// Returns the fields of a key in [`LOCK_REQUESTS`].

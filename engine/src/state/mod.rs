@@ -84,6 +84,8 @@ pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };
 #[doc(hidden)]
+pub use repair::{KEPT_GENERATIONS_MAX, type_name};
+#[doc(hidden)]
 pub use repair_turn::{RepairTurn, RepeatedStep};
 #[doc(hidden)]
 pub use request_key::KeyKind;

@@ -284,7 +284,7 @@ impl InstanceRecord {
         self.suspension.is_some()
     }
 
-    /// Whether the workers cannot replay the history.
+    /// Whether the workers cannot replay the history, or meet a bug.
     #[doc(hidden)]
     pub fn is_held(&self) -> bool {
         self.hold.is_some()

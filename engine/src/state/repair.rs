@@ -9,10 +9,14 @@ use crate::command::StepControl;
 /// Maximum number of earlier executions that an orchestration keeps.
 pub const EARLIER_EXECUTIONS_MAX: usize = 20;
 
+/// Maximum number of histories that an orchestration keeps from before a continue-as-new.
+#[doc(hidden)]
+pub const KEPT_GENERATIONS_MAX: u32 = 20;
+
 /// Maximum number of interventions that a generation remembers.
 pub const INTERVENTIONS_MAX: usize = 100;
 
-/// A generation that a rewind, a reset or the next run has replaced.
+/// A generation that a rewind, a reset, the next run or a continue-as-new has replaced.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EarlierExecution {
     /// Number of the generation.
@@ -61,7 +65,7 @@ impl EarlierExecution {
     }
 }
 
-/// The state of an orchestration whose last turn has failed during the replay of its history.
+/// The state of an orchestration whose last turn has failed during the replay of its history, or because of a bug.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hold {
     /// Time of the first such turn, in nanoseconds since the Unix epoch.
@@ -70,6 +74,30 @@ pub struct Hold {
     /// The last error.
     #[prost(message, required, tag = "2")]
     pub failure: wire::TaskFailureDetails,
+    /// The field `HoldTurn::is_bug` of the last turn.
+    #[doc(hidden)]
+    #[prost(bool, tag = "3")]
+    pub is_bug: bool,
+    /// Whether the index of held orchestrations has this one. Version 0.1.2 has no such index.
+    #[doc(hidden)]
+    #[prost(bool, tag = "4")]
+    pub is_indexed: bool,
+}
+
+impl Hold {
+    /// See [`type_name`].
+    #[doc(hidden)]
+    pub fn error_name(&self) -> &str {
+        type_name(&self.failure.error_type)
+    }
+}
+
+/// Removes the module and the outer class from the type of an error, so that `com.shop.Order$MissingRate` becomes `MissingRate`.
+///
+/// The index of held orchestrations depends on the result, so it must not change.
+#[doc(hidden)]
+pub fn type_name(error_type: &str) -> &str {
+    error_type.rsplit(['.', '$', '+']).next().unwrap_or_default()
 }
 
 /// A change that an operator has made to a step.
@@ -110,6 +138,14 @@ pub struct NextAttempt {
 }
 
 impl InstanceRecord {
+    /// The generations whose histories are stored beside the current one, the oldest first.
+    #[doc(hidden)]
+    pub fn replaced_executions(&self) -> Vec<&EarlierExecution> {
+        let mut all: Vec<_> = self.earlier.iter().chain(&self.kept_generations).collect();
+        all.sort_by_key(|it| it.generation);
+        all
+    }
+
     /// Adds an earlier execution. A full list loses its oldest run, or else its second execution, because the first one
     /// contains the original error.
     pub(crate) fn remember_execution(&mut self, execution: EarlierExecution) {

@@ -141,6 +141,8 @@ pub(crate) static DUE_ENDS: Table<(u32, ListCursor), ()> = Table::new(&[0x35]);
 pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
 /// Index of the activities that the server retries, by task hub, time of the first failure, and key of the first attempt.
 pub(crate) static RETRIES: Table<(u32, i64, ActionKey), IndexedRetry> = Table::new(&[0x37]);
+/// Index of the held orchestrations by task hub, hash of their name and the type of their error, and id.
+pub(crate) static HELD_INSTANCES: Table<(u32, String, String), ()> = Table::new(&[0x38]);
 
 /// The first bytes of the tables that grow with the stored instances. A node may keep their rows in cold files, which are slower to
 /// read. Timers, queues and everything else that a new leader reads completely must not be here.

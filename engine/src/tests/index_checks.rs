@@ -7,9 +7,10 @@ use crate::event::EventCategory;
 use crate::evolve::listing::{index_rows, run_rows};
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HISTORY_BY_GENERATION,
-    HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END,
-    INSTANCES_BY_TERM, RETRIES, RUNS_BY_END, TASKS, TERM_INDEX, TIMERS, TOMBSTONES, UNDOINGS,
+    CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HELD_INSTANCES,
+    HISTORY_BY_GENERATION, HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION,
+    INSTANCES_BY_END, INSTANCES_BY_TERM, RETRIES, RUNS_BY_END, TASKS, TERM_INDEX, TIMERS,
+    TOMBSTONES, UNDOINGS,
 };
 use crate::state::terms::term_rows;
 use crate::state::{Backlog, IndexedRetry, TimerKind};
@@ -26,6 +27,7 @@ pub(crate) fn check_index(rows: &Rows) {
         INSTANCES_BY_END.with(()).range,
         DUE_ENDS.with(()).range,
         UNDOINGS.with(()).range,
+        HELD_INSTANCES.with(()).range,
     ];
     let stored =
         indexes.into_iter().flat_map(|index| rows.range(index)).map(|(key, _)| key.clone());
@@ -111,7 +113,8 @@ fn check_search_index(rows: &Rows) {
 fn check_histories(rows: &Rows) {
     let mut unlisted = stored_histories(rows);
     for (at, record) in INSTANCES.with(()).rows(rows) {
-        let earlier = record.earlier.iter().map(|it| (it.generation, it.history_events));
+        let replaced = record.replaced_executions();
+        let earlier = replaced.iter().map(|it| (it.generation, it.history_events));
         for (generation, events) in earlier.chain([(record.generation, record.history_events)]) {
             let stored = read::events(rows, &at, generation, events).len();
             assert_eq!(stored, events as usize, "generation {generation} of {at:?}");

@@ -110,8 +110,11 @@ impl Plan<'_> {
     ) {
         match ending {
             Ending::Result { .. } => {}
-            Ending::Replacement if !record.earlier.is_empty() => self.discard_all(at, record),
-            Ending::Replacement | Ending::ContinueAsNew => self.discard(at, record),
+            Ending::Replacement if record.replaced_executions().is_empty() => {
+                self.discard(at, record)
+            }
+            Ending::Replacement => self.discard_all(at, record),
+            Ending::ContinueAsNew => self.discard_continued(at, record),
             // The old history says why a repair was needed.
             Ending::Repair | Ending::RepeatedChild => {
                 self.remember_repaired(record);
@@ -171,7 +174,9 @@ impl Plan<'_> {
                     self.reopen_in_parent(at, record);
                 }
             }
-            Ending::ContinueAsNew => {}
+            Ending::ContinueAsNew => {
+                self.emit(Effect::ContinuedAsNew { at: at.clone(), name: record.name.clone() })
+            }
         }
     }
 }
@@ -200,6 +205,8 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     let InstanceRecord {
         // Each successor but a replacement keeps this field.
         earlier,
+        // A next run does not keep this one either, because it is another orchestration.
+        kept_generations,
         // Continue-as-new and a repair keep these.
         name,
         version,
@@ -295,8 +302,9 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     unawaited.iter_mut().for_each(|it| it.dropped.clear());
     let own = match ending {
         Ending::Result { .. } | Ending::Replacement => return InstanceRecord::default(),
-        Ending::RepeatedChild | Ending::NextRun => {
-            return InstanceRecord { earlier, ..Default::default() };
+        Ending::NextRun => return InstanceRecord { earlier, ..Default::default() },
+        Ending::RepeatedChild => {
+            return InstanceRecord { earlier, kept_generations, ..Default::default() };
         }
         Ending::ContinueAsNew => {
             InstanceRecord { format: FORMAT, span, deadline, ..Default::default() }
@@ -318,6 +326,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     };
     InstanceRecord {
         earlier,
+        kept_generations,
         name,
         version,
         created,

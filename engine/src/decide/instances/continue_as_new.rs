@@ -8,7 +8,7 @@ use super::start::{add_execution_started, new_execution_id};
 use super::turn::TurnCommit;
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
-use crate::event::event_type;
+use crate::event::{NO_ID, event_type, history};
 use crate::state::{InstanceKey, InstanceRecord, Position, Suspension};
 use crate::work_class::inherit_tags;
 use crate::{Event, read};
@@ -28,6 +28,13 @@ impl TurnCommit {
         }
         let passed_on = self.events_to_pass_on(plan, carried);
         let TurnCommit { at, record: mut old, processed, terminates_self, now, .. } = self;
+        if let Some(count) = self.kept_generations {
+            if count > 0 {
+                self.appended.push(last_event(&action, now));
+                plan.keep_generation(&at, &mut old, self.appended, now);
+            }
+            plan.trim_kept_generations(&at, &mut old, count);
+        }
         plan.carry_children(&at, &mut old, self.children.len());
         let remaining = read::inbox(plan.view, &at, processed);
         for (position, _) in &remaining {
@@ -59,6 +66,16 @@ impl TurnCommit {
         }
         plan.write(&at, record);
     }
+}
+
+/// The end of a kept history. Its result is the input of the next generation.
+fn last_event(action: &wire::CompleteOrchestrationAction, now: i64) -> Bytes {
+    let end = wire::ExecutionCompletedEvent {
+        orchestration_status: OrchestrationStatus::ContinuedAsNew.into(),
+        result: action.result.clone(),
+        failure_details: None,
+    };
+    history(NO_ID, now, EventType::ExecutionCompleted(end))
 }
 
 /// Moves events that arrived during the turn into the inbox of the new generation, in the same order. If the

@@ -5,12 +5,13 @@
 //!
 //! - [`start`], [`earlier_runs`]: a new orchestration, whose id may have been in use;
 //! - [`turn`], [`actions`], [`sizes`], [`outgoing`]: the commit of a turn, and what its actions do;
+//! - [`holds`]: a turn that waits for other code;
 //! - [`activity`], [`timers`], [`children`]: the results of steps;
 //! - [`retries`], [`timer_answers`]: failed activities that the server runs again, and the timers that end this;
 //! - [`raise_event`], [`send_event`], [`backlog`]: external events;
 //! - [`request_keys`], [`key_room`]: requests that count once;
 //! - [`suspend`]: a pause that an operator asks for;
-//! - [`continue_as_new`], [`unread_events`]: the next generation.
+//! - [`continue_as_new`], [`unread_events`], [`kept_generations`]: the next generation, and the histories before it.
 
 pub(crate) mod actions;
 pub(crate) mod activity;
@@ -18,6 +19,8 @@ pub(crate) mod backlog;
 pub(crate) mod children;
 pub(crate) mod continue_as_new;
 pub(crate) mod earlier_runs;
+pub(crate) mod holds;
+pub(crate) mod kept_generations;
 pub(crate) mod key_room;
 pub(crate) mod outgoing;
 pub(crate) mod raise_event;

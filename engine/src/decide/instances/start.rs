@@ -147,12 +147,13 @@ fn start_unless_active(
             return;
         }
     }
-    let earlier = existing.map(|old| {
+    let inherited = existing.map(|old| {
         let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
-        plan.end_generation(at, old, &ending).earlier
+        plan.end_generation(at, old, &ending)
     });
+    let InstanceRecord { earlier, kept_generations, .. } = inherited.unwrap_or_default();
     let record = new_record(plan, at, request, parent);
-    plan.write(at, InstanceRecord { earlier: earlier.unwrap_or_default(), ancestors, ..record });
+    plan.write(at, InstanceRecord { earlier, kept_generations, ancestors, ..record });
 }
 
 /// Returns the failure for a parent, if its child cannot replace `old`.

@@ -16,7 +16,7 @@ use super::send_event::NextRun;
 use super::sizes::IdLimit;
 use super::timer_answers::{Reaction, overtaken_by_timer};
 use super::{backlog, sizes};
-use crate::command::{CompleteTurn, FailTurn, Feature, HoldTurn, TurnId};
+use crate::command::{CompleteTurn, FailTurn, Feature, TurnId};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::endings::terminate::cascade_in;
@@ -25,8 +25,8 @@ use crate::decide::repairs::repair_turn::RepairVerdict;
 use crate::event::{NO_ID, failure, history, is_failed_step, orchestrator_started, without_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, Hold, InstanceKey, InstanceRecord, NextAttempt, Position,
-    TaskRecord, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Position, TaskRecord,
+    TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
 use crate::{Effect, Event, read};
@@ -45,6 +45,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.record.keeps_activities = command.keeps_activities;
     turn.inherits_tags = command.inherits_tags;
     turn.resends_events = command.resends_events;
+    turn.kept_generations = command.kept_generations;
     turn.next_custom_status = command.next_custom_status;
     let inherited = turn.record.next_custom_status.take();
     let custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
@@ -83,18 +84,6 @@ pub(crate) fn fail_turn(plan: &mut Plan<'_>, command: FailTurn) -> CommandResult
     Ok(Reply::Done)
 }
 
-/// Marks an orchestration as held. The next committed turn removes the mark.
-pub(crate) fn hold_turn(plan: &mut Plan<'_>, command: HoldTurn) -> CommandResult {
-    let (mut record, _) =
-        read::current_turn(plan.view, &command.turn).ok_or(Rejection::StaleTurn)?;
-    if record.hold.as_ref().is_none_or(|hold| hold.failure != command.failure) {
-        let since = record.hold.map_or(plan.stamp.now, |hold| hold.since);
-        record.hold = Some(Box::new(Hold { since, failure: command.failure }));
-        plan.write(&command.turn.at(), record);
-    }
-    Ok(Reply::Held)
-}
-
 /// Collects the changes of a turn before the engine commits them.
 #[derive(Default)]
 pub(crate) struct TurnCommit {
@@ -127,6 +116,7 @@ pub(crate) struct TurnCommit {
     pub(crate) inherits_tags: bool,
     pub(crate) resends_events: bool,
     pub(crate) next_custom_status: Option<Text>,
+    pub(crate) kept_generations: Option<u32>,
     pub(crate) reaction: Reaction,
     pub(crate) repair: RepairVerdict,
     pub(crate) now: i64,
@@ -217,6 +207,9 @@ impl TurnCommit {
             record.hidden.push(record.history_events + appended.len() as u32);
             appended.push(rewound);
         }
+        // A reset to the end finds the suspension only in the history.
+        let suspension = record.suspension.as_ref().filter(|_| plan.has(Feature::ResetsToEnd));
+        appended.extend(suspension.filter(|it| !it.recorded).map(|it| it.event.clone()));
         let end = wire::ExecutionCompletedEvent {
             orchestration_status: OrchestrationStatus::Terminated.into(),
             result: event.input.clone(),

@@ -4,6 +4,7 @@
 //! failure. So the orchestrator calls `charge` again. [`crate::repair`] computes that history, and this module stores it.
 //!
 //! - [`repair`], [`new_history`]: rewinds and resets;
+//! - [`standstill`]: the suspension and the start time of an orchestration whose termination is taken back;
 //! - [`family`]: the repair that follows a plan for an orchestration and its descendants;
 //! - [`repair_turn`]: the turn in which the code decides whether the steps of that repair run again;
 //! - [`step_control`]: the change of one open step;
@@ -16,4 +17,5 @@ pub(crate) mod new_history;
 pub(crate) mod repair;
 pub(crate) mod repair_turn;
 pub(crate) mod repaired_handlers;
+pub(crate) mod standstill;
 pub(crate) mod step_control;

@@ -78,9 +78,15 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     let record =
         InstanceRecord { parent: Some(info), link: Some(link), undone_with: String::new(), ..old };
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
-    let request = RepairRequest { reason, options: options.as_ref(), ..Default::default() };
-    if is_repeated
-        && record.accepts(Request::Rewind)
+    let continues = need == ChildNeed::Continuation && !has_ended_later;
+    let step = continues.then(StepRef::default);
+    let request = RepairRequest {
+        step: step.as_ref(),
+        reason,
+        options: options.as_ref(),
+        ..Default::default()
+    };
+    if (continues || (is_repeated && record.accepts(Request::Rewind)))
         && apply(plan, at, record.clone(), request).is_ok()
     {
         return;
@@ -121,11 +127,11 @@ pub(crate) fn apply(
     // A running parent that only takes failures back is not interrupted.
     let goes_on = request.planned.is_some() && !old.is_terminal();
     let kept = goes_on.then(|| (old.deadline, old.next_attempts.clone()));
-    let rerun = if request.step.is_some() { Rerun::Reset } else { Rerun::Rewind };
-    plan.obstacle(at, &old, rerun).map_or(Ok(()), Err)?;
+    plan.obstacle(at, &old, rewrite.rerun()).map_or(Ok(()), Err)?;
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
-    if rewrite.turn.is_some() {
+    let ends_between_turns = rewrite.turn.is_some() || rewrite.is_to_end;
+    if ends_between_turns {
         fire_overdue_timers(plan, &mut past, &mut rewrite);
     }
     renumber(&mut past, &rewrite);
@@ -148,6 +154,9 @@ pub(crate) fn apply(
     } else if !plan.predates(Feature::ServerRetries) {
         record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
     }
+    if rewrite.is_to_end {
+        plan.restore_standstill(at, &mut record, &past, &rewrite);
+    }
     plan.ask_handled_instance(at, &mut record);
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
@@ -168,9 +177,7 @@ pub(crate) fn apply(
 
     let is_start =
         |index: &usize| matches!(past.event(*index), Some(EventType::ExecutionStarted(_)));
-    if rewrite.turn.is_some()
-        && let Some(index) = (rewrite.end..past.events.len()).find(is_start)
-    {
+    if ends_between_turns && let Some(index) = (rewrite.end..past.events.len()).find(is_start) {
         // The first turn runs again, and each generation begins with `executionStarted`.
         let started = copy_event(&past, index, &record, parent_execution.as_ref());
         plan.add_to_inbox(at, &mut record, started);
@@ -191,7 +198,7 @@ pub(crate) fn apply(
         // The orchestrator would have nothing to do in a turn, so the event goes straight into the history.
         record.hidden.push(record.history_events);
         plan.append(at, &mut record, vec![rewound]);
-    } else {
+    } else if record.has_run {
         record.rewinding = true;
         plan.add_to_inbox(at, &mut record, rewound);
     }
@@ -202,7 +209,8 @@ pub(crate) fn apply(
             false => plan.add_to_inbox(at, &mut record, event),
         }
     }
-    let mut deadline = plan.new_deadline(at, &record, plan.clock);
+    let start_time = record.scheduled_start.as_ref().filter(|_| !record.has_run).map(nanos);
+    let mut deadline = plan.new_deadline(at, &record, start_time.unwrap_or(plan.clock));
     if let Some(kept) = kept {
         (deadline, record.next_attempts) = kept;
     }

@@ -1,4 +1,4 @@
-//! `ControlStep` lets an operator change one open activity or timer.
+//! `ControlStep` lets an operator change one open activity or timer, or drop a queued event.
 //!
 //! An activity that waits for a retry of its code has no open attempt. So the command stores the result for the attempt that the
 //! orchestrator requests when the timer of the retry fires. It never fires this timer, because a history cannot tell it from
@@ -9,6 +9,7 @@ use durahub_proto::{Text, wire};
 
 use crate::command::{CompleteActivity, ControlStep, Feature, StepControl};
 use crate::decide::Plan;
+use crate::decide::instances::holds::drop_event;
 use crate::decide::instances::turn::TurnCommit;
 use crate::decide::refusals::refusal;
 use crate::event::event_type;
@@ -33,11 +34,16 @@ pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
     let request = match command.control() {
         StepControl::Resend | StepControl::Fire => Request::RunStep,
         StepControl::Complete | StepControl::Fail => Request::AnswerStep,
+        StepControl::Drop => Request::Turn,
     };
     if !record.accepts(request) {
         return Err(refusal(&at, record.phase()));
     }
-    change_step(plan, &at, &mut record, &command).ok_or_else(changed)?;
+    match command.control() {
+        StepControl::Drop => drop_event(plan, &at, &mut record, command.event_hash),
+        _ => change_step(plan, &at, &mut record, &command),
+    }
+    .ok_or_else(changed)?;
     plan.write(&at, record);
     Ok(Reply::Done)
 }

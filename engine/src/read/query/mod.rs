@@ -13,15 +13,16 @@ use prost::Message as _;
 
 use super::{
     ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EndState,
-    EntityListFilter, EntityLock, EntitySlice, GetChildren, GetCompletedRun, GetCounts, GetDetails,
-    GetJobs, GetParent, GetRequestKey, GetSchedules, HistoryPart, JobsAnswer, ListFilter,
-    ListRetries, ListSlice, OpenSteps, ParentAnswer, RequestKeyAnswer, RetriesAnswer, TreeNode,
+    EntityListFilter, EntityLock, EntitySlice, FindQueuedEvents, GetChildren, GetCompletedRun,
+    GetCounts, GetDetails, GetHeldTurn, GetHolds, GetJobs, GetParent, GetRequestKey, GetSchedules,
+    HeldTurnAnswer, HistoryPart, HoldsAnswer, JobsAnswer, ListFilter, ListRetries, ListSlice,
+    OpenSteps, ParentAnswer, QueuedEventsAnswer, RequestKeyAnswer, RetriesAnswer, TreeNode,
     TreeNodeRef,
 };
 use crate::repair::{
     Diagnosis, GetDiagnosis, GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer,
 };
-use crate::state::{InstanceKey, InstanceRecord, ListCursor};
+use crate::state::{Hold, InstanceKey, InstanceRecord, ListCursor};
 use crate::view::{MeteredView, View};
 
 /// Format version that this build sends with each query.
@@ -51,7 +52,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
     )]
     query: Option<AnyQuery>,
 }
@@ -116,6 +117,9 @@ queries! {
     CountByName(CountByName) => CountByNameAnswer, "22";
     Retries(ListRetries) => RetriesAnswer, "23";
     Diagnosis(GetDiagnosis) => Diagnosis, "24";
+    Holds(GetHolds) => HoldsAnswer, "25";
+    HeldTurn(GetHeldTurn) => HeldTurnAnswer, "26";
+    QueuedEvents(FindQueuedEvents) => QueuedEventsAnswer, "27";
 }
 
 impl AnyQuery {
@@ -198,6 +202,10 @@ pub struct StateAnswer {
     #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "4")]
     pub notes: Option<Box<super::ListNotes>>,
+    /// Only [`GetState`] sets this field.
+    #[doc(hidden)]
+    #[prost(message, optional, boxed, tag = "5")]
+    pub hold: Option<Box<Hold>>,
 }
 
 impl StateAnswer {
@@ -213,10 +221,10 @@ impl StateAnswer {
 
 impl GetState {
     fn answer(&self, view: &dyn View) -> StateAnswer {
-        let Some(record) = super::head(view, &self.at) else { return StateAnswer::default() };
-        let end = EndState::of(view, &self.at, &record);
+        let Some(mut record) = super::head(view, &self.at) else { return StateAnswer::default() };
+        let (end, hold) = (EndState::of(view, &self.at, &record), record.hold.take());
         let state = super::instance::state_of(view, &self.at, record, self.payloads);
-        StateAnswer { end, ..StateAnswer::within(Some(state), self.limit) }
+        StateAnswer { end, hold, ..StateAnswer::within(Some(state), self.limit) }
     }
 }
 

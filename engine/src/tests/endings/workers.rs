@@ -59,7 +59,12 @@ impl EndingSimulation {
                 Command::FailTurn(FailTurn { turn, reason: "too large".into() })
             }
             1 if !self.is_draining && self.has(Feature::Hold) => {
-                Command::HoldTurn(HoldTurn { turn, failure: failure("NonDeterminism", "") })
+                let failure = failure("NonDeterminism", "");
+                Command::HoldTurn(HoldTurn { turn, failure, is_bug: false })
+            }
+            2..5 if !self.is_draining && self.has(Feature::HeldBugs) => {
+                let failure = failure(*self.random.pick(&["KeyError", "TypeError"]), "");
+                Command::HoldTurn(HoldTurn { turn, failure, is_bug: true })
             }
             _ => Command::CompleteTurn(CompleteTurn {
                 turn,
@@ -67,6 +72,7 @@ impl EndingSimulation {
                 merges_history: self.has(Feature::MergedHistory),
                 keeps_activities: self.has(Feature::UnawaitedActivities) && self.random.one_in(2),
                 reports_ends: self.has(Feature::RepairTurns) && !self.random.one_in(3),
+                kept_generations: self.kept_generations(),
                 ..Default::default()
             }),
         };
@@ -75,6 +81,12 @@ impl EndingSimulation {
             Err(Rejection::StaleTurn) => self.counts.add("stale turn", 1),
             Err(other) => panic!("{other:?}"),
         }
+    }
+
+    /// The setting changes often, and a leader may not know it.
+    fn kept_generations(&mut self) -> Option<u32> {
+        let choices = [None, Some(0), Some(1), Some(3), Some(3), Some(3)];
+        self.has(Feature::KeptGenerations).then(|| *self.random.pick(&choices))?
     }
 
     fn random_actions(

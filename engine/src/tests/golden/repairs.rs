@@ -35,6 +35,7 @@ pub(super) fn commands() -> Vec<Entry> {
         completes: None,
     };
     let control = ControlStep {
+        event_hash: 0,
         unawaited: None,
         hub,
         instance: instance(),
@@ -57,7 +58,7 @@ pub(super) fn commands() -> Vec<Entry> {
         ),
         command(
             Command::HoldTurn,
-            HoldTurn { turn: turn(), failure: failure() },
+            HoldTurn { turn: turn(), failure: failure(), is_bug: false },
             &[
                 "0801820733 0a25080712026f311880808080802020ac0228808080808040300238959a97ece39fe7cb174003 120a0a044f6f707312026e6f",
             ],
@@ -78,7 +79,7 @@ pub(super) fn records() -> Vec<Entry> {
         ..Default::default()
     };
     let (hold, intervention) = (
-        Hold { since: TIME, failure: failure() },
+        Hold { since: TIME, failure: failure(), ..Default::default() },
         Intervention { step: 3, control: 1, time: TIME },
     );
     let instance = InstanceRecord {

@@ -182,7 +182,7 @@ impl TestPartition {
 
     pub(super) fn hold_turn(&mut self) {
         let turn = self.next_turn("a").unwrap().id;
-        let hold = HoldTurn { turn, failure: error("NonDeterminismError", "") };
+        let hold = HoldTurn { turn, failure: error("NonDeterminismError", ""), is_bug: false };
         assert_eq!(self.propose(Command::HoldTurn(hold)).result, Ok(Reply::Held));
     }
 

@@ -298,6 +298,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
             format!("turn ready: {} {}", at.instance, show_class(class))
         }
         Effect::HoldEnded { at } => format!("hold ended: {}", at.instance),
+        Effect::ContinuedAsNew { at, .. } => format!("continued as new: {}", at.instance),
         Effect::ActivityReady { item, class } => {
             format!("activity ready: {} {}", self::item(item), show_class(class))
         }

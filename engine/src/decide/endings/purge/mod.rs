@@ -39,10 +39,15 @@ impl DeletionBudget {
     fn spend(&mut self, record: &InstanceRecord) -> bool {
         let mut rows = u64::from(record.history_events).saturating_add(record.next_number);
         let mut bytes = record.history_bytes;
-        for earlier in &record.earlier {
+        for earlier in record.earlier.iter().chain(&record.kept_generations) {
             (rows, bytes) =
                 (rows + u64::from(earlier.history_events), bytes + earlier.history_bytes);
         }
+        self.spend_rows(rows, bytes)
+    }
+
+    /// Like [`DeletionBudget::spend`], for this number of rows with this size.
+    pub(crate) fn spend_rows(&mut self, rows: u64, bytes: u64) -> bool {
         let enough = rows <= u64::from(self.rows) && bytes <= self.bytes;
         if enough {
             self.rows -= rows as u32;

@@ -1,0 +1,60 @@
+//! `HoldTurn` discards a turn, so that the orchestration waits for other code. An operator can drop an event that no code can read.
+//!
+//! A deploy makes a subscription throw a `KeyError`. Its events stay in the inbox, and the leader sends the same turn again and
+//! again. The first turn that a fixed worker commits ends the hold.
+
+use crate::command::{Feature, HoldTurn};
+use crate::decide::Plan;
+use crate::event::EventCategory;
+use crate::reply::{CommandResult, Rejection, Reply};
+use crate::state::{Hold, InstanceKey, InstanceRecord};
+use crate::{Effect, Event, read};
+
+/// Marks an orchestration as held. The next committed turn removes the mark.
+pub(crate) fn hold_turn(plan: &mut Plan<'_>, command: HoldTurn) -> CommandResult {
+    let HoldTurn { turn, failure, is_bug } = command;
+    let (mut record, _) = read::current_turn(plan.view, &turn).ok_or(Rejection::StaleTurn)?;
+    let old = record.hold.take();
+    let hold = Box::new(Hold {
+        since: old.as_ref().map_or(plan.stamp.now, |it| it.since),
+        failure,
+        is_bug,
+        is_indexed: plan.has(Feature::HeldBugs) || old.as_ref().is_some_and(|it| it.is_indexed),
+    });
+    if old.as_ref() != Some(&hold) {
+        if hold.is_indexed {
+            // Lets `evolve` write the index rows again, because the error may have another type.
+            record.indexed_status = None;
+        }
+        plan.write(&turn.at(), InstanceRecord { hold: Some(hold), ..record });
+    }
+    Ok(Reply::Held)
+}
+
+/// Deletes the queued external event with this hash. Returns `None` if there is none. The caller must write `record`.
+///
+/// The hold ends too. Otherwise it would stay for ever after its only event is gone. If the bug remains, the next turn holds the
+/// orchestration again.
+pub(crate) fn drop_event(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    hash: u64,
+) -> Option<()> {
+    let mut inbox = read::inbox(plan.view, at, None);
+    let index = inbox.iter().position(|(_, event)| {
+        EventCategory::of(event) == EventCategory::Raised && read::hash_event(event) == hash
+    })?;
+    let (position, event) = inbox.remove(index);
+    plan.push(Event::EventTaken { at: at.clone(), position });
+    record.raised_events = record.raised_events.saturating_sub(1);
+    record.event_bytes = record.event_bytes.saturating_sub(event.len() as u64);
+    plan.emit(record.hold.take().map(|_| Effect::HoldEnded { at: at.clone() }));
+
+    let first_position = inbox.first().map(|(position, _)| *position);
+    plan.record_suspension(at, record, first_position);
+    if first_position.is_some() {
+        plan.emit(Effect::turn_ready(at, record));
+    }
+    Some(())
+}

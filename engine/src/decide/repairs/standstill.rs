@@ -1,0 +1,36 @@
+//! A reset to the end lets an orchestration wait for what it has waited for before its termination.
+//!
+//! For example, an operator has suspended an order to check it for fraud. Taking a wrong termination back must not ship it.
+
+use durahub_proto::wire::OrchestrationStatus;
+
+use crate::decide::Plan;
+use crate::repair::{History, Rewrite, StepKind};
+use crate::state::{FORMAT, InstanceKey, InstanceRecord, Suspension, TimerKind, TimerRecord};
+use crate::time::nanos;
+
+impl Plan<'_> {
+    /// Restores a start time that has not come yet, and a suspension. The caller must give the suspension its position.
+    pub(super) fn restore_standstill(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        past: &History,
+        rewrite: &Rewrite,
+    ) {
+        let start_time = record.scheduled_start.as_ref().map(nanos);
+        if let Some(due) = start_time.filter(|due| rewrite.end == 0 && *due > self.clock) {
+            let item = record.next_key(at);
+            record.start_timer = Some(item.number);
+            record.has_run = false;
+            record.status = OrchestrationStatus::Pending.into();
+            let kind = TimerKind::Start.into();
+            self.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
+        }
+        let last = past.steps.iter().rfind(|step| step.kind == StepKind::Suspension);
+        record.suspension = last.filter(|step| step.last.is_none()).map(|step| Suspension {
+            event: past.encoded[step.first].clone(),
+            ..Default::default()
+        });
+    }
+}

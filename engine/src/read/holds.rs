@@ -1,0 +1,192 @@
+//! Reads the held orchestrations, and the events that wait for one of them.
+
+use bytes::Bytes;
+use durahub_proto::wire;
+
+use super::{TurnBudget, TurnEvents, excerpt, hash_event, head, inbox, turn};
+use crate::repair::{History, StepKind, StepRef};
+use crate::state::tables::HELD_INSTANCES;
+use crate::state::{HubId, InstanceKey};
+use crate::view::{View, continue_if};
+
+/// A query counts this many held orchestrations of a task hub, in this many groups.
+const INSTANCES_MAX: u64 = 100_000;
+const GROUPS_MAX: usize = 100;
+
+/// The SDKs accept messages of 4 MiB.
+const TURN_BYTES: u64 = 4 << 20;
+
+/// Requests the held orchestrations of a task hub.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct GetHolds {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: HubId,
+}
+
+/// Response to [`GetHolds`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HoldsAnswer {
+    /// An orchestration that version 0.1.2 has held is missing until its next turn.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: Vec<HoldGroup>,
+}
+
+/// The held orchestrations with the same name and the same type of error.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct HoldGroup {
+    /// Beginning of the name.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The type, without its module.
+    #[prost(string, tag = "2")]
+    pub error_type: String,
+    /// Number of the orchestrations.
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    /// Id of one of them.
+    #[prost(string, tag = "4")]
+    pub instance: String,
+    /// Beginning of the message of its error.
+    #[prost(string, tag = "5")]
+    pub error_message: String,
+    /// Whether it is held for a bug, and not for non-determinism.
+    #[prost(bool, tag = "6")]
+    pub is_bug: bool,
+}
+
+impl GetHolds {
+    pub(super) fn answer(&self, view: &dyn View) -> HoldsAnswer {
+        let mut groups = Vec::<(String, String, u64)>::new();
+        let mut total = 0;
+        HELD_INSTANCES.with(self.hub).visit(view, |(_, hash, instance), ()| {
+            match groups.last_mut().filter(|(last, ..)| *last == hash) {
+                Some((.., count)) => *count += 1,
+                None => groups.push((hash, instance, 1)),
+            }
+            total += 1;
+            continue_if(total < INSTANCES_MAX && groups.len() <= GROUPS_MAX)
+        });
+        let describe = |(_, instance, count): (String, String, u64)| {
+            let record = head(view, &InstanceKey::new(self.hub, &instance))?;
+            let hold = record.hold?;
+            Some(HoldGroup {
+                name: excerpt(&record.name).to_owned(),
+                error_type: excerpt(hold.error_name()).to_owned(),
+                count,
+                instance,
+                error_message: excerpt(&hold.failure.error_message).to_owned(),
+                is_bug: hold.is_bug,
+            })
+        };
+        HoldsAnswer { groups: groups.into_iter().take(GROUPS_MAX).filter_map(describe).collect() }
+    }
+}
+
+/// Returns the held orchestrations of a task hub, up to `limit`.
+pub fn held_instances(view: &dyn View, hub: HubId, limit: usize) -> Vec<InstanceKey> {
+    let keys = HELD_INSTANCES.with(hub).limit(limit).keys(view).into_iter();
+    keys.map(|(_, _, instance)| InstanceKey::new(hub, instance)).collect()
+}
+
+/// Requests the turn for which an orchestration is held.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct GetHeldTurn {
+    /// The orchestration.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// The current time, in nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub now: i64,
+}
+
+/// Response to [`GetHeldTurn`]. It is empty unless the orchestration is held and can get a turn.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct HeldTurnAnswer {
+    /// The encoded events that the next turn adds to the history.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub new_events: Vec<Bytes>,
+    /// Number of the events in that history.
+    #[prost(uint32, tag = "2")]
+    pub history_events: u32,
+    /// Its execution id.
+    #[prost(string, tag = "3")]
+    pub execution_id: String,
+    /// The error of the last try.
+    #[prost(message, optional, tag = "4")]
+    pub failure: Option<wire::TaskFailureDetails>,
+}
+
+impl GetHeldTurn {
+    pub(super) fn answer(&self, view: &dyn View) -> HeldTurnAnswer {
+        let budget = TurnBudget { bytes: TURN_BYTES, history_bytes: Some(0) };
+        let held = || {
+            let hold = head(view, &self.at)?.hold?;
+            let turn = turn(view, &self.at, self.now, budget, TurnEvents::Inbox)?.ok()?;
+            Some(HeldTurnAnswer {
+                new_events: turn.new_events,
+                history_events: turn.id.history_events,
+                execution_id: turn.execution_id,
+                failure: Some(hold.failure),
+            })
+        };
+        held().unwrap_or_default()
+    }
+}
+
+/// Searches the external events that wait for a turn of an orchestration.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct FindQueuedEvents {
+    /// The orchestration.
+    #[prost(message, required, tag = "1")]
+    pub at: InstanceKey,
+    /// The number of the step, or the name of the event.
+    #[prost(message, required, tag = "2")]
+    pub wanted: StepRef,
+}
+
+/// Response to [`FindQueuedEvents`].
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct QueuedEventsAnswer {
+    /// The first two matches.
+    #[prost(message, repeated, tag = "1")]
+    pub events: Vec<QueuedEvent>,
+}
+
+/// An external event that no turn has stored.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct QueuedEvent {
+    /// Number of its step.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The value of `ControlStep::event_hash`.
+    #[prost(fixed64, tag = "2")]
+    pub hash: u64,
+    /// Whether it waits in the backlog, from which it cannot be dropped.
+    #[prost(bool, tag = "3")]
+    pub is_in_backlog: bool,
+}
+
+impl FindQueuedEvents {
+    pub(super) fn answer(&self, view: &dyn View) -> QueuedEventsAnswer {
+        let Some(record) = head(view, &self.at).filter(|it| !it.is_terminal()) else {
+            return QueuedEventsAnswer::default();
+        };
+        let history = History::read(view, &self.at, &record);
+        let backlog = history.stored + inbox(view, &self.at, None).len();
+        let queued = (0..).zip(&history.steps).filter(|(number, step)| {
+            let is_wanted = match self.wanted.number {
+                Some(wanted) => wanted == *number,
+                // The SDKs ignore the case of event names.
+                None => history.name(step).to_lowercase() == self.wanted.name.to_lowercase(),
+            };
+            is_wanted && step.kind == StepKind::EventReceived && step.first >= history.stored
+        });
+        let events = queued.take(2).map(|(number, step)| QueuedEvent {
+            number,
+            hash: hash_event(&history.encoded[step.first]),
+            is_in_backlog: step.first >= backlog,
+        });
+        QueuedEventsAnswer { events: events.collect() }
+    }
+}
