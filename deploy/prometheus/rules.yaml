@@ -196,11 +196,14 @@ groups:
           summary: "{{ $value }} workers of the task hub {{ $labels.hub }} let work expire, and answer nothing."
           runbook: "docs/alerts.md#durahubworkersilent"
       - alert: DurahubOrchestrationsHeld
-        expr: sum by (namespace, job, hub) (durahub_held_orchestrations) > 0
+        # The second metric is for nodes of version 0.1.2.
+        expr: >-
+          sum by (namespace, job, hub, name, error) (durahub_held_orchestrations_by_error) > 0
+          or on (namespace, job, hub) sum by (namespace, job, hub) (durahub_held_orchestrations) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} orchestrations of the task hub {{ $labels.hub }} wait for the rollback of a deploy."
+          summary: "{{ $value }} instances{{ with $labels.name }} of {{ . }}{{ end }} in the task hub {{ $labels.hub }} are held{{ with $labels.error }} by {{ . }}{{ end }}. Deploy a fix, or roll the deploy back."
           runbook: "docs/alerts.md#durahuborchestrationsheld"
       - alert: DurahubHandlerFailed
         expr: sum by (namespace, job, hub) (increase(durahub_handlers_failed_total[1h])) > 0

@@ -55,6 +55,7 @@ reasons! {
     WrongState = "WRONG_STATE", FailedPrecondition;
     InstanceEnded = "INSTANCE_ENDED", FailedPrecondition;
     InstanceTerminating = "INSTANCE_TERMINATING", FailedPrecondition;
+    InstanceHeld = "INSTANCE_HELD", FailedPrecondition;
     InstanceNotEnded = "INSTANCE_NOT_ENDED", FailedPrecondition;
     DescendantNotEnded = "DESCENDANT_NOT_ENDED", FailedPrecondition;
     RepairRefused = "REPAIR_REFUSED", FailedPrecondition;

@@ -41,6 +41,7 @@ mod time;
 pub(crate) mod workers;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use durahub_cluster::AdmissionClass;
@@ -117,6 +118,8 @@ struct Shared {
     purge_slots: tokio::sync::Semaphore,
     delivered_answers: entities::delivered_answers::DeliveredAnswers,
     reads: model::SharedReads,
+    /// The setting `fail_waits_on_hold`.
+    fails_waits_on_hold: AtomicBool,
     port: watch::Receiver<PortState>,
 }
 
@@ -141,6 +144,7 @@ impl Api {
             purge_slots: tokio::sync::Semaphore::new(endings::purge::FILTERS_AT_ONCE),
             delivered_answers: Default::default(),
             reads: Default::default(),
+            fails_waits_on_hold: AtomicBool::new(false),
             port,
         }))
     }
@@ -184,6 +188,17 @@ impl Api {
     /// Whether all nodes of the cluster know a feature.
     fn supports(&self, feature: Feature) -> bool {
         self.0.metadata.supports(feature)
+    }
+
+    /// Fails until all nodes know a feature. `what` names it for the user.
+    fn require(&self, feature: Feature, what: &str) -> Result<(), Status> {
+        match self.supports(feature) {
+            true => Ok(()),
+            false => Err(ErrorReason::UpgradePending.error(format!(
+                "{what} needs a newer version on all nodes; finish the upgrade, or start each node that is down and has not \
+                 reported its version"
+            ))),
+        }
     }
 
     /// What `Hello` announces (R10.1).

@@ -32,6 +32,13 @@ pub(super) struct HubArgs {
 
 #[derive(Debug, Subcommand)]
 enum HubCommand {
+    /// Print a file with the rules that we advise for a new application.
+    ///
+    /// Save it with `durahub hub init > hub.toml`, read its comments, and apply it. The command needs no server.
+    Init {
+        /// Name of the task hub. Default: default.
+        name: Option<String>,
+    },
     /// Make a task hub match a file, and print each change.
     ///
     /// The command checks the whole file first, and creates the task hub if it is missing. An option that an entry omits
@@ -68,8 +75,8 @@ enum HubCommand {
     List,
     /// Show the runs, failures and durations of each activity, orchestration and entity in the last hour.
     ///
-    /// A run is an attempt of an activity, an ended orchestration, or an operation of an entity. Names that fail or have
-    /// become slow come first.
+    /// A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation of an entity.
+    /// Names that fail, are held or have become slow come first.
     Health(hub_health::HealthArgs),
     /// Show how long a task hub keeps ended instances and idle entities, or change these times.
     ///
@@ -179,6 +186,9 @@ impl FromArgMatches for SettingArgs {
 pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
     let flag = &args.flag;
     match args.command {
+        HubCommand::Init { name } => {
+            hub_file::init(&args.server, &flag.select_or_default(&args.server, name)?)
+        }
         HubCommand::Apply(file) => hub_file::apply(&args.server, flag, file).await,
         HubCommand::Diff(file) => hub_file::diff(&args.server, flag, file).await,
         HubCommand::Export { name } => {
@@ -264,6 +274,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
                 let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
                 let answer = rpc.set_settings(own::SetSettingsRequest { values }).await;
                 hub = answer.map_err(Failure::from)?.into_inner();
+                hub.warnings.iter().for_each(|warning| output::note(warning));
             }
             match args.server.output {
                 Output::Json => output::print_json(&hub_json(&hub)),

@@ -1,4 +1,4 @@
-//! `durahub hub apply`, `diff` and `export`. The server reads the file, and these commands print its answers.
+//! `durahub hub init`, `apply`, `diff` and `export`. The server reads the file, and these commands print its answers.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use super::hub_name::HubFlag;
 use super::values::parse_duration;
 use super::{confirm, json, output};
 use crate::api::hubs::hub_file::{Report, task_hub_in};
+use crate::api::hubs::requests::check_hub_name;
 use crate::input::file;
 use crate::telemetry::logs;
 
@@ -92,6 +93,15 @@ impl Input {
     }
 }
 
+/// The rules that we advise for a new application.
+const ADVISED_FILE: &str = include_str!("hub_init.toml");
+
+pub(super) fn init(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
+    check_hub_name(task_hub)
+        .map_err(|remedy| Failure::new(Reason::Usage, format!("task hub: {remedy}")))?;
+    print_file(server.output, &ADVISED_FILE.replace("\"default\"", &format!("\"{task_hub}\"")))
+}
+
 pub(super) async fn apply(
     server: &ServerArgs,
     flag: &HubFlag,
@@ -133,9 +143,12 @@ pub(super) async fn diff(
 
 pub(super) async fn export(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
     let answer = connect(server, task_hub).await?.export_file(own::ExportFileRequest {}).await;
-    let text = json::answer_of(answer)?.text;
-    match server.output {
-        Output::Table => output::print(&text),
+    print_file(server.output, &json::answer_of(answer)?.text)
+}
+
+fn print_file(format: Output, text: &str) -> anyhow::Result<()> {
+    match format {
+        Output::Table => output::print(text),
         Output::Json => output::print_json(&json!(text.parse::<toml::Table>()?)),
     }
 }

@@ -12,7 +12,7 @@ use crate::clock::duration;
 
 #[derive(Args, Debug)]
 pub(super) struct HealthArgs {
-    /// Name of the task hub.
+    /// Name of the task hub. Default: default.
     #[arg(value_name = "NAME")]
     hub: Option<String>,
     /// Show only this activity, orchestration or entity, with the causes of its errors.
@@ -25,7 +25,7 @@ pub(super) async fn run(
     flag: &HubFlag,
     args: HealthArgs,
 ) -> anyhow::Result<()> {
-    let connection = server.connect(Some(&flag.select(server, args.hub)?)).await?;
+    let connection = server.connect(Some(&flag.select_or_default(server, args.hub)?)).await?;
     let mut rpc =
         TaskHubHealthServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
     let health: HubHealth =
@@ -78,15 +78,35 @@ fn table(names: &[NameHealth]) -> String {
             time(it.duration.map(|it| it.p95_nanos)),
             it.running.to_string(),
             it.waiting.to_string(),
-            output::first_line(&it.last_error.as_ref().map(error_text).unwrap_or_default()),
+            output::first_line(&last_error(it)),
         ]
     })
+}
+
+/// A hold still lasts, so it is newer than each failure.
+fn last_error(health: &NameHealth) -> String {
+    match health.held.first() {
+        Some(held) => format!("{} held by {}", held.count, held.error_type),
+        None => health.last_error.as_ref().map(error_text).unwrap_or_default(),
+    }
 }
 
 fn notes(health: &NameHealth) -> String {
     let (name, mut text) = (output::escape_controls(&health.name), String::new());
     if let Some((trouble, since)) = health.trouble() {
         text += &format!("{name} {trouble} since {}\n", json::time(since));
+    }
+    for held in &health.held {
+        text += &output::escape_controls(&format!(
+            "{}: {} held by {}, such as {}; {}: {}",
+            health.name,
+            held.count,
+            held.error_type,
+            held.instance_id,
+            held.remedy(),
+            held.error_message.as_deref().unwrap_or_default()
+        ));
+        text.push('\n');
     }
     if health.is_paused {
         text += &format!("{name} is paused\n");

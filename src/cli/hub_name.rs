@@ -1,6 +1,6 @@
 //! Finds the task hub of a `durahub hub` command.
 //!
-//! A script can lose an argument through an empty variable. So these commands never assume the task hub `default`, and
+//! A script can lose an argument through an empty variable. So only `health` and `init` assume the task hub `default`, and
 //! those that delete a task hub ignore the environment too.
 
 use clap::Args;
@@ -47,6 +47,19 @@ impl HubFlag {
             output::escape_controls(&name)
         ));
         Ok(name)
+    }
+
+    /// Like the commands for instances, for a command that changes nothing.
+    pub(super) fn select_or_default(
+        &self,
+        server: &ServerArgs,
+        argument: Option<String>,
+    ) -> Result<String, Failure> {
+        let is_named = argument.is_some() || self.task_hub.is_some();
+        match is_named || variable().or_else(|| server.task_hub_of_endpoint()).is_some() {
+            true => self.select(server, argument),
+            false => Ok("default".to_owned()),
+        }
     }
 
     /// `in_file` is the value of `task_hub`.

@@ -335,7 +335,7 @@ impl Jobs<'_> {
             ("Action", job.action.name().to_owned()),
             ("Filter", output::escape_controls(&job.q)),
             ("Event", cell(&job.event)),
-            ("Step", cell(&job.step)),
+            ("Step", if job.to_end { "the end".to_owned() } else { cell(&job.step) }),
             ("State", json::name(job.phase)),
             ("Matches", output::instances_count(job.matches, job.is_exact)),
             ("Changed", job.changed.to_string()),

@@ -145,6 +145,9 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
     let is_for_tests = config.ephemeral && join.is_empty();
     refuse_if(config.skip_time && !is_for_tests, "skip_time", remedy);
     refuse_if(config.skip_time_while_waiting && !is_for_tests, "skip_time_while_waiting", remedy);
+    let remedy =
+        "only a server for tests may fail such a wait; set ephemeral too, and join no cluster";
+    refuse_if(config.fail_waits_on_hold && !is_for_tests, "fail_waits_on_hold", remedy);
     let is_single = join.is_empty() && initial_cluster.len() <= 1;
     let remedy =
         "in a cluster, a node could bring back an old file when it restarts; use durahub hub apply";

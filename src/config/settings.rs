@@ -53,6 +53,9 @@ settings! {
         /// Like skip_time, but only while a client waits for the end of an orchestration. So a test can raise an event before
         /// a deadline. Needs the setting ephemeral.
         skip_time_while_waiting: bool = false, any();
+        /// Fails a client's wait for an instance if the setting hold-on of its task hub holds that instance, a descendant or its
+        /// handler. A test then shows the bug instead of timing out. Needs the setting ephemeral.
+        fail_waits_on_hold: bool = false, any();
         /// Ends the process at once when its standard input closes. With a pipe as its input, the server of a test so ends
         /// even if the test is killed. Leave it off for containers and services, which have no input.
         exit_when_input_closes: bool = false, any();

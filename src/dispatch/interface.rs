@@ -17,7 +17,8 @@ use super::reporting::task_queue_tag::TaskQueueTag;
 use super::requests::client::LeaderClient;
 use super::streams::worker_stream::{StreamRequest, WorkerStream};
 use crate::clock::Clock;
-use crate::engine::HubId;
+use crate::dispatch::queue::WorkKey;
+use crate::engine::{HubId, InstanceKey};
 use crate::partition::Partitions;
 use crate::partition::state_machine::Partition;
 use crate::partition::watch::InstanceWatchers;
@@ -124,5 +125,24 @@ impl Dispatch {
     /// Whether a stop must still wait for the work of a worker.
     pub(crate) fn is_busy(&self) -> bool {
         self.queues.is_busy()
+    }
+}
+
+/// Only a single node knows all turns.
+impl Dispatch {
+    /// Sends a turn at once, although it has failed. Returns `false` if a worker has it, or if there is none.
+    pub(crate) fn end_backoff_of_turn(&self, at: &InstanceKey) -> bool {
+        let (dispatcher, key) =
+            (self.dispatcher(), WorkKey::Turn { instance: at.instance.as_str().into() });
+        let waits = dispatcher.queues.with_hub(at.hub, |hub| hub.waiting.end_pause(&key));
+        dispatcher.dispatch_ready(at.hub);
+        waits
+    }
+
+    pub(crate) fn is_turn_in_backoff(&self, at: &InstanceKey) -> bool {
+        let key = WorkKey::Turn { instance: at.instance.as_str().into() };
+        self.dispatcher()
+            .queues
+            .with_hub(at.hub, |hub| hub.waiting.get(&key).is_some_and(|it| it.is_in_backoff()))
     }
 }

@@ -16,6 +16,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::registry::StreamRegistry;
 use crate::engine::HubId;
+use crate::engine::read::HoldGroup;
 
 /// The work queues of all task hubs, and all worker streams to which this node can send work items.
 pub(crate) struct WorkQueues {
@@ -173,6 +174,7 @@ impl WorkQueues {
     pub(crate) fn loads(&self) -> Vec<(HubId, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
             held: 0,
+            hold_groups: Vec::new(),
             longest_undoing: 0,
             longest_retry: 0,
             schedules_with_gaps: 0,
@@ -241,6 +243,7 @@ pub(crate) struct HubLoad {
     pub(crate) overdue: u64,
     /// How many orchestrations are held. Only the gauges read this number from the rows.
     pub(crate) held: u64,
+    pub(crate) hold_groups: Vec<HoldGroup>,
     /// The longest time for which an orchestration has waited for its undoing, in nanoseconds.
     pub(crate) longest_undoing: i64,
     /// The longest time for which the server has retried an activity, in nanoseconds.
@@ -252,7 +255,8 @@ pub(crate) struct HubLoad {
 impl HubLoad {
     /// Whether there are waiting items, leased items or worker streams.
     pub(crate) fn has_any(&self) -> bool {
-        self.longest_undoing > 0
+        self.held > 0
+            || self.longest_undoing > 0
             || self.longest_retry > 0
             || self.schedules_with_gaps > 0
             || self.streams > 0
@@ -267,6 +271,7 @@ impl HubLoad {
         self.harmful.extend_from_slice(&other.harmful);
         self.overdue += other.overdue;
         self.held += other.held;
+        self.hold_groups.extend_from_slice(&other.hold_groups);
         self.schedules_with_gaps += other.schedules_with_gaps;
         self.longest_undoing = self.longest_undoing.max(other.longest_undoing);
         self.longest_retry = self.longest_retry.max(other.longest_retry);

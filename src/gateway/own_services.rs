@@ -332,6 +332,14 @@ impl InstanceControlService for OwnServices {
         self.respond_with_json(&reservation, preview).await
     }
 
+    async fn get_held_turn(
+        &self,
+        request: Request<own::GetHeldTurnRequest>,
+    ) -> RpcResult<own::GetHeldTurnResponse> {
+        let (hub, message, reservation) = self.view(request).await?;
+        hub.held_turn(&message.instance_id, &reservation).boxed().await
+    }
+
     async fn cancel_instance(
         &self,
         request: Request<own::CancelInstanceRequest>,

@@ -101,6 +101,9 @@ impl Scheduler {
         if config.skip_time || config.skip_time_while_waiting {
             tasks.spawn(api.clone().skip_time(config.skip_time_while_waiting));
         }
+        if config.fail_waits_on_hold {
+            api.fail_waits_on_hold();
+        }
         Scheduler { dispatch, api, policy, tasks }
     }
 }

@@ -47,7 +47,8 @@ fn depth(value: &Value) -> usize {
     1 + inner.unwrap_or(0)
 }
 
-fn shortened(text: &str, limit: usize) -> String {
+/// Keeps the beginning and the end of a text that has more than `limit` bytes.
+pub(crate) fn shortened(text: &str, limit: usize) -> String {
     if text.len() <= limit {
         return text.to_owned();
     }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::hold_on::{self, HoldOn};
+use super::limit_options::OFF;
 use super::retention::{parse_retention, retention_text};
 use super::{InstancePolicy, handlers, idle_entities};
-use crate::engine::command::{RetentionTime, SetHubSettings};
-use crate::engine::state::HubRecord;
+use crate::engine::command::{Feature, RetentionTime, SetHubSettings};
+use crate::engine::state::{HubRecord, KEPT_GENERATIONS_MAX};
 
 /// Allowed retention times in milliseconds: one second to ten years.
 const RETENTION_RANGE: RangeInclusive<u64> = 1_000..=315_576_000_000;
@@ -24,47 +26,71 @@ const UNAWAITED: &str = "unawaited-activities";
 const RUN: &str = "run";
 const DROP: &str = "drop";
 
+const HOLD_ON: &str = "hold-on";
+const KEEP_GENERATIONS: &str = "keep-generations";
+
 /// A setting that each task hub can have.
 pub(crate) struct HubSetting {
     /// Also the name of the flag.
     pub(crate) name: &'static str,
     pub(crate) help: &'static str,
-    /// The allowed values, in lower case. Empty for a retention time.
-    pub(crate) choices: &'static [&'static str],
+    pub(crate) values: Values,
     /// The value for task hubs without their own.
     default: fn(&InstancePolicy) -> String,
+}
+
+/// The values that a setting allows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Values {
+    Retention,
+    /// In lower case.
+    Choice(&'static [&'static str]),
+    ErrorTypes,
+    Count,
 }
 
 pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
     HubSetting {
         name: "keep-completed",
         help: "Time from the end of a completed instance to its purge, such as 30d. off: forever.",
-        choices: &[],
+        values: Values::Retention,
         default: |policy| retention_text(policy.retention.completed),
     },
     HubSetting {
         name: "keep-failed",
         help: "The same for failed instances.",
-        choices: &[],
+        values: Values::Retention,
         default: |policy| retention_text(policy.retention.failed),
     },
     HubSetting {
         name: "keep-terminated",
         help: "The same for terminated instances.",
-        choices: &[],
+        values: Values::Retention,
         default: |policy| retention_text(policy.retention.terminated),
     },
     ON_NONDETERMINISM,
     HubSetting {
+        name: HOLD_ON,
+        help: "Types of errors after which an orchestration waits for a fix instead of failing, such as bugs,MissingRate. bugs stands for KeyError, NullPointerException and the like. Each entry also holds after non-determinism. off: none.",
+        values: Values::ErrorTypes,
+        default: |_| OFF.to_owned(),
+    },
+    HubSetting {
+        name: KEEP_GENERATIONS,
+        help: "Number of histories that stay readable after continue-as-new, from 0 to 20.",
+        values: Values::Count,
+        default: |_| 0.to_string(),
+    },
+    HubSetting {
         name: UNAWAITED,
         help: "What happens to an activity that is still open when its orchestration completes or continues as new. run: it still runs. drop: no further worker gets it.",
-        choices: &[RUN, DROP],
+        values: Values::Choice(&[RUN, DROP]),
         default: |_| RUN.to_owned(),
     },
     HubSetting {
         name: FROZEN,
         help: "yes: the task hub refuses changes and hands out no work, for example before its last backup. no: it continues.",
-        choices: &["no", "yes"],
+        values: Values::Choice(&["no", "yes"]),
         default: |_| "no".to_owned(),
     },
 ];
@@ -72,12 +98,38 @@ pub(crate) const HUB_SETTINGS: &[HubSetting] = &[
 const ON_NONDETERMINISM: HubSetting = HubSetting {
     name: "on-nondeterminism",
     help: "What happens if a worker's code does not fit a history. fail: the instance fails. hold: it waits for a rollback.",
-    choices: &["fail", "hold"],
+    values: Values::Choice(&["fail", "hold"]),
     default: |policy| if policy.holds_nondeterminism { "hold" } else { "fail" }.to_owned(),
 };
 
 pub(crate) fn holds_nondeterminism(hub: &HubRecord, policy: &InstancePolicy) -> bool {
-    ON_NONDETERMINISM.value(hub, policy).0 == "hold"
+    !hold_on(hub).is_empty() || ON_NONDETERMINISM.value(hub, policy).0 == "hold"
+}
+
+pub(crate) fn hold_on(hub: &HubRecord) -> HoldOn<'_> {
+    HoldOn(hub.settings.get(HOLD_ON).map_or("", String::as_str))
+}
+
+pub(crate) fn kept_generations(hub: &HubRecord) -> u32 {
+    hub.settings.get(KEEP_GENERATIONS).and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the settings of a change that an older leader would ignore, each with its feature.
+pub(crate) fn needed_features(change: &SetHubSettings) -> impl Iterator<Item = (&str, Feature)> {
+    let all = [(HOLD_ON, Feature::HeldBugs), (KEEP_GENERATIONS, Feature::KeptGenerations)];
+    all.into_iter().filter(|(name, _)| change.values.get(*name).is_some_and(|it| !it.is_empty()))
+}
+
+/// Returns a warning if the settings of a task hub contradict each other.
+pub(crate) fn contradiction(hub: &HubRecord) -> Option<String> {
+    let fails = hub.settings.get(ON_NONDETERMINISM.name).is_some_and(|it| it == "fail");
+    let text = "on-nondeterminism has no effect, because hold-on also holds after non-determinism";
+    (fails && !hold_on(hub).is_empty()).then(|| text.to_owned())
+}
+
+/// Whether a setting is a retention time of instances.
+pub(crate) fn is_retention(name: &str) -> bool {
+    HUB_SETTINGS.iter().any(|it| it.name == name && it.values == Values::Retention)
 }
 
 pub(crate) fn runs_unawaited_activities(hub: &HubRecord) -> bool {
@@ -101,7 +153,28 @@ impl HubSetting {
             UNAWAITED => (!runs_unawaited_activities(hub)).then(|| DROP.to_owned()),
             name => hub.settings.get(name).cloned(),
         };
-        own.map_or_else(|| ((self.default)(policy), true), |own| (own, false))
+        let holds_nondeterminism = policy.holds_nondeterminism || !hold_on(hub).is_empty();
+        let default = || (self.default)(&InstancePolicy { holds_nondeterminism, ..*policy });
+        own.map_or_else(|| (default(), true), |own| (own, false))
+    }
+}
+
+impl Values {
+    /// Returns the value to store, which is empty for the default. The error is the remedy.
+    fn read(self, text: &str) -> Result<String, String> {
+        let word = text.trim().to_lowercase();
+        match self {
+            Values::Choice(choices) if choices.contains(&&*word) => Ok(word),
+            Values::Choice(choices) => Err(format!("write {} or {DEFAULT}", choices.join(", "))),
+            Values::ErrorTypes => hold_on::stored(text),
+            Values::Count => match word.parse() {
+                _ if word == OFF => Ok(String::new()),
+                Ok(0) => Ok(String::new()),
+                Ok(count @ ..=KEPT_GENERATIONS_MAX) => Ok(count.to_string()),
+                _ => Err(format!("write a whole number from 0 to {KEPT_GENERATIONS_MAX}")),
+            },
+            Values::Retention => unreachable!("a retention has a field of its own"),
+        }
     }
 }
 
@@ -127,8 +200,10 @@ pub(crate) fn change_of(
             );
             continue;
         }
-        let is_meant =
-            |it: &&HubSetting| it.name == name || it.name.strip_prefix("keep-") == Some(name);
+        let is_meant = |it: &&HubSetting| {
+            it.name == name
+                || (is_retention(it.name) && it.name.strip_prefix("keep-") == Some(name))
+        };
         let Some(setting) = HUB_SETTINGS.iter().find(is_meant) else {
             let names: Vec<_> = HUB_SETTINGS.iter().map(|it| it.name).collect();
             return Err(format!(
@@ -146,10 +221,11 @@ pub(crate) fn change_of(
             (_, value) if value == DEFAULT || (name == FROZEN && value == "no") => {
                 drop(command.values.insert(name.clone(), String::new()))
             }
-            (_, value) if setting.choices.contains(&&*value) => {
-                drop(command.values.insert(name.clone(), value))
+            _ => {
+                let stored =
+                    setting.values.read(value).map_err(|remedy| format!("{name}: {remedy}"));
+                command.values.insert(setting.name.to_owned(), stored?);
             }
-            _ => return Err(format!("{name}: write {} or {DEFAULT}", setting.choices.join(", "))),
         }
     }
     Ok(command)

@@ -1,7 +1,8 @@
 //! Limits and retention times of instances. They can change while the node runs.
 
-mod failures;
+pub(crate) mod failures;
 pub(crate) mod handlers;
+pub(crate) mod hold_on;
 pub(crate) mod hub_settings;
 pub(crate) mod idle_entities;
 pub(crate) mod limit_options;

@@ -96,7 +96,9 @@ table! {
     CLOCK_BEHIND = "durahub_clock_behind_seconds", Gauge, [],
         "Time by which the clock of this node is behind the latest time that its partitions have stored.";
     HELD_ORCHESTRATIONS = "durahub_held_orchestrations", Gauge, ["hub"],
-        "Orchestrations that wait for a worker whose code fits their history, in partitions that this node leads.";
+        "Orchestrations that wait for a fix or a rollback of their code, in partitions that this node leads.";
+    HELD_BY_ERROR = "durahub_held_orchestrations_by_error", Gauge, ["hub", "name", "error"],
+        "The same by the name of the orchestration and the type of its error. Beyond 20 such pairs, both labels are (other).";
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],

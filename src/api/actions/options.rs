@@ -139,7 +139,7 @@ pub(crate) struct RewindOptions {
 impl RewindOptions {
     pub(crate) fn repair_options(&self) -> RepairOptions {
         let RewindOptions { repeat_failed, shift_timers, undo_anyway, .. } = *self;
-        RepairOptions { repeat_failed, shift_timers, drop_events: Vec::new(), undo_anyway }
+        RepairOptions { repeat_failed, shift_timers, undo_anyway, ..Default::default() }
     }
 
     pub(crate) fn into_wire(self, instance_id: String) -> wire::RewindInstanceRequest {
@@ -291,16 +291,26 @@ impl PurgeOptions {
     }
 }
 
-/// A request to continue an orchestration from just before a step.
+/// A request to continue an orchestration from just before a step, or where a termination has stopped it.
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = ResetRequest)]
 pub(crate) struct ResetOptions {
     /// Number or name of the step. A name means the first attempt of the last step with this name.
-    #[arg(long, value_name = "STEP")]
+    #[arg(
+        long,
+        value_name = "STEP",
+        required_unless_present = "to_end",
+        default_value = "",
+        hide_default_value = true
+    )]
     #[schema(example = "0", min_length = 1)]
-    #[serde(deserialize_with = "payload::text_or_number")]
+    #[serde(default, deserialize_with = "payload::text_or_number")]
     pub(crate) to: String,
+    /// Instead of a step: continue a terminated instance where it has stopped. No completed step runs again.
+    #[arg(long, conflicts_with = "to")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) to_end: bool,
     /// Reason that the history records.
     #[arg(long)]
     pub(crate) reason: Option<String>,
@@ -324,12 +334,13 @@ pub(crate) struct ResetOptions {
 
 impl ResetOptions {
     pub(crate) fn repair_options(&self) -> RepairOptions {
-        let ResetOptions { shift_timers, ref drop_events, undo_anyway, .. } = *self;
+        let ResetOptions { shift_timers, ref drop_events, undo_anyway, to_end, .. } = *self;
         RepairOptions {
             repeat_failed: false,
             shift_timers,
             drop_events: drop_events.clone(),
             undo_anyway,
+            to_end,
         }
     }
 
@@ -341,8 +352,8 @@ impl ResetOptions {
 
     pub(crate) fn from_wire(request: own::ResetInstanceRequest) -> ResetOptions {
         let own::ResetInstanceRequest { to, reason, revision, options, .. } = request;
-        let RepairOptions { shift_timers, drop_events, undo_anyway, .. } =
+        let RepairOptions { shift_timers, drop_events, undo_anyway, to_end, .. } =
             options.unwrap_or_default();
-        ResetOptions { to, reason, revision, shift_timers, drop_events, undo_anyway }
+        ResetOptions { to, to_end, reason, revision, shift_timers, drop_events, undo_anyway }
     }
 }

@@ -6,8 +6,8 @@ use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
 use super::health::is_paused;
 use crate::api::model::{
-    Backlog, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName, SECOND,
-    ScheduleGap, Time, UnclaimedName, similar_name,
+    Backlog, HeldInstances, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName,
+    SECOND, ScheduleGap, Time, UnclaimedName, similar_name,
 };
 
 /// Work without a worker is a problem after this time. A restart of a worker is usually faster.
@@ -36,6 +36,7 @@ const FAILED_PERCENT: u64 = 10;
 /// One outage can affect many names. They must leave room for the other problems.
 const NAMES_MAX: usize = 5;
 const SCHEDULES_MAX: usize = 3;
+const HOLDS_MAX: usize = 3;
 
 /// A problem that needs the attention of a user.
 #[derive(Clone, Debug)]
@@ -53,8 +54,10 @@ pub(crate) enum HubProblem {
         waiting: u64,
         since: Time,
     },
-    /// This many orchestrations wait for the rollback of a deploy.
-    Held(u64),
+    /// Orchestrations of one name wait for a fix or a rollback.
+    Held(HeldInstances),
+    /// This many further ones do.
+    MoreHeld(u64),
     /// The number of failed handlers, and the filter that finds them.
     FailedHandlers(u64, String),
     /// Work waits for a paused limit.
@@ -69,7 +72,7 @@ pub(crate) enum HubProblem {
     Harmful(HarmfulItems),
     /// The name of a worker that answers nothing.
     SilentWorker(String),
-    /// Many instances have failed in the last five minutes.
+    /// Many instances have failed in the last five minutes. A continue-as-new counts as an end.
     ManyFailures {
         failed: u64,
         ended: u64,
@@ -100,7 +103,7 @@ impl HubView {
         let mut problems = self.problems_of_names(&report, &troubled.unwrap_or_default());
         problems.extend(Box::pin(self.problems_of_retries()).await);
         problems.extend(Box::pin(self.problem_of_handlers()).await);
-        problems.extend(self.problem_of_holds(&report).await);
+        problems.extend(Box::pin(self.problems_of_holds(&report)).await);
         problems.extend(work_problems(&report, Time::now()));
         problems.extend(Box::pin(self.problems_of_schedules()).await);
         problems.extend(self.problems_of_locks().await);
@@ -143,15 +146,23 @@ impl HubView {
         (count > 0).then_some(HubProblem::FailedHandlers(count, filter))
     }
 
-    async fn problem_of_holds(&self, report: &HubReport) -> Option<HubProblem> {
+    async fn problems_of_holds(&self, report: &HubReport) -> Vec<HubProblem> {
         // Each held orchestration has a turn that waits or runs, so other task hubs need no read.
         let turns = &report.backlog[0];
         if turns.waiting + turns.slots_used == 0 {
-            return None;
+            return Vec::new();
         }
-        let read = async { Ok((self.counts().await?.held, COUNT_INTERVAL)) };
-        let held = *self.shared().held.get(self.id, read).await.ok()?;
-        (held > 0).then_some(HubProblem::Held(held))
+        let read = async {
+            let (total, view) =
+                (self.counts().await?.held, HubView { shows_payloads: false, ..self.clone() });
+            let groups = if total > 0 { view.held_instances().await } else { Vec::new() };
+            Ok(((total, groups), COUNT_INTERVAL))
+        };
+        let Ok(held) = self.shared().held.get(self.id, read).await else { return Vec::new() };
+        let (total, named) = (held.0, held.1.iter().take(HOLDS_MAX));
+        let others = total.saturating_sub(named.clone().map(|it| it.count).sum());
+        let others = (others > 0).then_some(HubProblem::MoreHeld(others));
+        named.cloned().map(HubProblem::Held).chain(others).collect()
     }
 
     async fn problems_of_schedules(&self) -> Vec<HubProblem> {
@@ -233,7 +244,8 @@ fn work_problems(report: &HubReport, now: Time) -> Vec<HubProblem> {
             && it.since.is_some_and(|since| now.since(since) > BUSY_AGE)
     };
     problems.extend(report.backlog.iter().filter(is_full).cloned().map(HubProblem::SlotsFull));
-    let (failed, ended) = (report.last_five_minutes.failed, report.last_five_minutes.ended());
+    let recent = &report.last_five_minutes;
+    let (failed, ended) = (recent.failed, recent.ended() + recent.continued);
     if ended >= ENDED_MIN && failed * 100 > ended * FAILED_PERCENT {
         problems.push(HubProblem::ManyFailures { failed, ended });
     }

@@ -5,7 +5,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::api::model::{HubView, SECOND, Time};
-use crate::dispatch::reporting::time_series::{PERIODS, SAMPLES, add_sample, percentile};
+use crate::dispatch::reporting::time_series::{
+    CONTINUED, PERIODS, SAMPLES, add_sample, percentile,
+};
 
 /// Time that a chart covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,6 +48,8 @@ pub(crate) struct Point {
     pub(crate) completed: u64,
     pub(crate) failed: u64,
     pub(crate) terminated: u64,
+    #[serde(skip)]
+    pub(crate) continued: u64,
     /// Time for which work items have waited for a worker.
     pub(crate) wait: Option<Percentiles>,
     /// Time from the creation to the end of the orchestrations that have ended.
@@ -88,6 +92,7 @@ impl Point {
             completed: at(&sum.ended, 0),
             failed: at(&sum.ended, 1),
             terminated: at(&sum.ended, 2),
+            continued: at(&sum.ended, CONTINUED),
             wait: Percentiles::of(&sum.waits),
             duration: Percentiles::of(&sum.durations),
             waiting_orchestrators: at(&sum.waiting, 0),

@@ -62,7 +62,7 @@ struct HistoryReader {
 impl Api {
     /// Streams the history of an orchestration's current generation. Each restart and each continue-as-new begins a new
     /// generation. The stream is empty if the orchestration does not exist (R2.93) or if `executionId` names another
-    /// generation (R2.95), unless a rewind or a reset has replaced that generation.
+    /// generation (R2.95), unless that generation is still stored.
     pub(crate) async fn history(
         &self,
         hub: HubId,
@@ -96,7 +96,7 @@ impl Api {
             read_partition(&partition, GetHead { at: at.clone(), steps: false }).await?.record;
         let execution_id =
             request.execution_id.as_ref().map(Text::as_str).filter(|id| !id.is_empty());
-        let mut earlier = head.iter().flat_map(|head| &head.earlier);
+        let mut earlier = head.iter().flat_map(|head| head.replaced_executions());
         let earlier = match earlier.rfind(|it| Some(&*it.execution_id) == execution_id) {
             Some(it) if !request.for_work_item_processing => {
                 Some((it.generation, it.history_events))

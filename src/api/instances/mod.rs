@@ -6,11 +6,14 @@
 //! - [`waits`], [`started_run`], [`answers`], [`progress`]: the wait for an end, an answer or a change;
 //! - [`list`], [`filter`], [`matches`](mod@matches): lists, their filter language, and their counts;
 //! - [`retries`]: the activities that the server retries;
+//! - [`holds`], [`held_waits`]: orchestrations that wait for a fix, and the tests that wait for them;
 //! - [`view`], [`history`], [`steps`], [`waiting_reasons`]: one orchestration, what it has done, and what it waits for.
 
 pub(crate) mod answers;
 pub(crate) mod filter;
+pub(crate) mod held_waits;
 pub(crate) mod history;
+pub(crate) mod holds;
 pub(crate) mod keyed_requests;
 pub(crate) mod list;
 pub(crate) mod matches;

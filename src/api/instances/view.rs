@@ -16,7 +16,7 @@ use super::filter;
 use super::list::{ListRow, StateDetail};
 use super::retries::ServerRetries;
 use super::waiting_reasons::time_in_text;
-use crate::api::model::{Ending, HubView, Time, excerpt};
+use crate::api::model::{Ending, Hold, HubView, Time, excerpt};
 use crate::api::pages::{Page, PageToken};
 use crate::api::read_partition;
 use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
@@ -80,7 +80,10 @@ impl InstanceStatus {
 
 impl From<OrchestrationStatus> for InstanceStatus {
     fn from(status: OrchestrationStatus) -> Self {
-        // The engine never stores the two other statuses of the protocol (R2.31).
+        // Only a kept generation has this status, and nothing has the status `Canceled` (R2.31).
+        if status == OrchestrationStatus::ContinuedAsNew {
+            return Self::Completed;
+        }
         Self::ALL.into_iter().find(|own| own.wire() == status).unwrap_or(Self::Terminated)
     }
 }
@@ -110,6 +113,9 @@ pub(crate) struct Instance {
     /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
+    /// Missing in a list, and for an orchestration that is not held.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) hold: Option<Box<Hold>>,
     /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancel counts from its request on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end_cause: Option<String>,
@@ -125,6 +131,11 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
+    /// The error with which it has failed, or is held.
+    pub(crate) fn error(&self) -> Option<&Failure> {
+        self.failure.as_ref().or(self.hold.as_ref().map(|it| &it.failure))
+    }
+
     /// The status for people. The protocol has no status for a cancel, so JSON and filters say `terminated` instead of
     /// `cancelled`.
     pub(crate) fn status_word(&self) -> &'static str {
@@ -333,7 +344,8 @@ impl HubView {
 
     pub(crate) fn answered_instance(&self, answer: StateAnswer) -> Option<Instance> {
         let ending = answer.end.map(|end| Box::new(Ending::of(*end, self.shows_payloads)));
-        Some(Instance { ending, ..self.instance_of(answer.state?) })
+        let hold = answer.hold.map(|hold| Box::new(Hold::of(*hold, self.shows_payloads)));
+        Some(Instance { ending, hold, ..self.instance_of(answer.state?) })
     }
 
     pub(crate) fn no_instance(&self, id: &str) -> Status {
@@ -392,6 +404,7 @@ impl HubView {
             parent_instance_id: state.parent_instance_id.map(String::from),
             tags: state.tags,
             ending: None,
+            hold: None,
             end_cause: None,
             end_reason: None,
             retrying: None,

@@ -13,7 +13,7 @@ use tonic::{Response, Status};
 
 use crate::admission::throttle::RequestReservation;
 use crate::api::actions::SUSPENSION_NOTE;
-use crate::api::model::{Action, Ending, HubView, ServerRetries};
+use crate::api::model::{Action, Ending, Hold, HubView, ServerRetries};
 use crate::api::{Api, read_partition};
 use crate::clock;
 use crate::dispatch::queue::COPIES_MAX;
@@ -81,8 +81,12 @@ impl Api {
                 .extend(Box::pin(view.coming_handler(instance, Action::Terminate)).await?);
         }
         let query = GetState { at: InstanceKey::new(hub, instance), ..Default::default() };
-        if let Some(end) = read_partition(self.0.partitions.of(hub, instance), query).await?.end {
+        let state = read_partition(self.0.partitions.of(hub, instance), query).await?;
+        if let Some(end) = state.end {
             response.ending_json = serde_json::json!(Ending::of(*end, true)).to_string();
+        }
+        if let Some(hold) = state.hold {
+            response.hold_json = serde_json::json!(Hold::of(*hold, true)).to_string();
         }
         Ok(reserved.respond(response))
     }
@@ -158,7 +162,8 @@ impl Api {
             }
             return Ok(Some((record.name, vec![reason])));
         }
-        if let Some(reason) = standstill_reason(&record, &steps, payloads) {
+        let hold = Box::pin(self.hold_reason(hub, instance, &record, payloads)).await;
+        if let Some(reason) = standstill_reason(&record, &steps).or(hold) {
             return Ok(Some((record.name, vec![reason])));
         }
 
@@ -645,7 +650,7 @@ fn failure_text(failures: &RepeatedFailure) -> String {
 }
 
 /// Returns a phrase for the time since `since`, such as " for 41 s". The phrase is empty if the time is unknown.
-fn for_time(since: i64) -> String {
+pub(super) fn for_time(since: i64) -> String {
     match since {
         0 => String::new(),
         since => {
@@ -666,11 +671,7 @@ pub(crate) fn time_in_text(time: &prost_types::Timestamp) -> String {
 }
 
 /// Says why an orchestration makes no progress, whatever its steps do.
-fn standstill_reason(
-    record: &InstanceRecord,
-    steps: &OpenSteps,
-    payloads: bool,
-) -> Option<WaitingReason> {
+fn standstill_reason(record: &InstanceRecord, steps: &OpenSteps) -> Option<WaitingReason> {
     if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
         return Some(WaitingReason {
             kind: WaitingFor::StartTime.into(),
@@ -689,16 +690,7 @@ fn standstill_reason(
         }
         return Some(reason);
     }
-    let hold = record.hold.as_ref()?;
-    let error = if payloads { &hold.failure.error_message } else { "(hidden)" };
-    let text = format!(
-        "Held{}, because the worker's code does not fit the history. The instance continues after a rollback. \
-         {}: {error}",
-        for_time(hold.since),
-        hold.failure.error_type
-    );
-    let (kind, since) = (WaitingFor::Rollback.into(), Some(timestamp(hold.since)));
-    Some(WaitingReason { kind, text, since, name: record.name.clone(), ..Default::default() })
+    None
 }
 
 /// Describes a failed child whose failure the parent gets only after its compensation.

@@ -153,6 +153,7 @@ impl Api {
         let mut watch = Watch::new(self, &query.at, Awaited::Status(condition));
         let mut unknown_timeout = std::pin::pin!(tokio::time::sleep(unknown_wait));
         let (mut seen, mut is_time_over) = (Seen::default(), unknown_wait.is_zero());
+        let mut hold = std::pin::pin!(self.error_of_hold(&query.at));
         loop {
             let reading = async {
                 let reader = watch.reader().await?;
@@ -172,6 +173,7 @@ impl Api {
                     (is_time_over, watch.local_reader) = (true, None);
                 }
                 changed = watch.changed(seen.has_existed) => changed?,
+                error = &mut hold => return Err(error),
             }
         }
     }

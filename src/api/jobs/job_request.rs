@@ -66,6 +66,10 @@ pub(crate) struct JobRequest {
     /// For reset: name of the step. Each instance continues before the first attempt of its last step with this name.
     #[arg(long = "to", value_name = "STEP")]
     pub(crate) step: Option<String>,
+    /// For reset, instead of a step: continues each terminated instance where it has stopped. No completed step runs again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[arg(long, conflicts_with = "step")]
+    pub(crate) to_end: bool,
     /// Data of the event, output of a termination, or reason of another action. At most 16 KiB.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     #[arg(skip)]
@@ -134,6 +138,7 @@ impl JobRequest {
             ActionRequest::Reset(it) => JobRequest {
                 payload: it.reason,
                 step: named(it.to),
+                to_end: it.to_end,
                 shift_timers: it.shift_timers,
                 drop_events: it.drop_events,
                 ..job
@@ -144,18 +149,19 @@ impl JobRequest {
     }
 
     pub(crate) fn stored_options(&self) -> Result<command::RepairOptions, Status> {
-        let JobRequest { repeat_failed, shift_timers, .. } = *self;
+        let JobRequest { repeat_failed, shift_timers, to_end, .. } = *self;
         let options = RepairOptions {
             repeat_failed,
             shift_timers,
             drop_events: self.drop_events.clone(),
             undo_anyway: false,
+            to_end,
         };
         stored_options(&options, self.action == Action::Reset)
     }
 
     pub(crate) fn step_of_reset(&self) -> Option<&str> {
-        if self.action == Action::Reset { self.step.as_deref() } else { None }
+        (self.action == Action::Reset).then(|| self.step.as_deref().unwrap_or_default())
     }
 
     /// The subject of the audit line.
@@ -174,6 +180,9 @@ impl HubView {
         self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
         self.grace_of(request)?;
+        if request.to_end {
+            self.api.require(command::Feature::ResetsToEnd, "a reset to the end")?;
+        }
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
                 format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")
@@ -181,8 +190,16 @@ impl HubView {
             _ if request.action == Action::Raise && event.is_empty() => {
                 "event: is empty; set it to the name of the event".to_owned()
             }
-            _ if request.action == Action::Reset && step.is_empty() => {
-                "step: is empty; set it to the name of an activity".to_owned()
+            _ if request.to_end && !step.is_empty() => {
+                "step: a reset to the end has no step; omit step or toEnd".to_owned()
+            }
+            _ if request.action == Action::Reset && step.is_empty() && !request.to_end => {
+                "step: is empty; set it to the name of an activity, or use --to-end for terminated instances".to_owned()
+            }
+            _ if request.action == Action::Reset && step.trim().parse::<u32>().is_ok() => {
+                "step: a job takes no numbers, because each instance has its own; set it to the name of an activity, or use --to-end \
+                 for terminated instances"
+                    .to_owned()
             }
             _ if request.no_handler && request.action != Action::Terminate => {
                 "noHandler: only the action terminate has this option".to_owned()

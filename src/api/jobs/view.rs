@@ -101,6 +101,9 @@ pub(crate) struct Job {
     pub(crate) event: Option<String>,
     /// Name of the step of a reset.
     pub(crate) step: Option<String>,
+    /// Whether a reset continues terminated instances where they have stopped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) to_end: bool,
     pub(crate) rate: u32,
     pub(crate) phase: JobPhase,
     pub(crate) created_by: String,
@@ -411,6 +414,7 @@ impl Api {
 
 fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
     let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
+    let to_end = record.spec.options.as_ref().is_some_and(|it| it.to_end);
     let skipped =
         progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
             instance_id: it.instance.clone(),
@@ -439,7 +443,8 @@ fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
         recursive: record.spec.recursive,
         new_id: stored == JobAction::RestartWithNewId,
         event: (stored == JobAction::RaiseEvent).then_some(record.spec.event),
-        step: (stored == JobAction::Reset).then_some(record.spec.step),
+        step: (stored == JobAction::Reset && !to_end).then_some(record.spec.step),
+        to_end,
         rate: record.rate,
         created_by: record.creator,
         created_at: Time(record.created),
@@ -506,7 +511,16 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::NeedsStartOver => {
             "The instance, or a descendant, was undone, and can only start over."
         }
-        SkipReason::UnsafeDescendant => "A failed descendant cannot be rewound safely.",
+        SkipReason::UnsafeDescendant => "A descendant cannot continue safely.",
+        SkipReason::NotTerminated => "The instance is not terminated.",
+        SkipReason::Cancelled => "The instance, or a descendant, was cancelled.",
+        SkipReason::HandlerHasBegun => {
+            "The handler of the instance, or of a descendant, has begun a step."
+        }
+        SkipReason::ParentHasFailure => {
+            "The instance is a child. It continues only with its parent, if that was terminated too."
+        }
+        SkipReason::ChildPurged => "A terminated child of the instance was purged.",
         SkipReason::EarlierOpenStep => "An activity from before the last steps has no result.",
         SkipReason::TimedOut => "A timer of the last steps has fired, or is overdue.",
         SkipReason::MixedSteps => "One of the last steps may have lost a race against another.",

@@ -36,6 +36,7 @@ pub(crate) use super::hubs::series::*;
 pub(crate) use super::hubs::uncounted::*;
 pub(crate) use super::hubs::view::*;
 pub(crate) use super::instances::answers::*;
+pub(crate) use super::instances::holds::*;
 pub(crate) use super::instances::matches::*;
 pub(crate) use super::instances::progress::*;
 pub(crate) use super::instances::retries::*;
@@ -88,7 +89,7 @@ pub(super) struct SharedReads {
     pub(super) all_failures: BackgroundCache<FailuresKey, Failures>,
     pub(super) schedule_gaps: Cache<HubId, Vec<(String, ScheduleGap)>>,
     pub(super) old_locks: Cache<HubId, Vec<Lock>>,
-    pub(super) held: Cache<HubId, u64>,
+    pub(super) held: Cache<HubId, (u64, Vec<HeldInstances>)>,
     pub(super) long_retries: Cache<HubId, Vec<LongRetries>>,
     pub(super) event_names: Cache<(HubId, String), Vec<String>>,
     pub(super) match_counts: Cache<(HubId, String), Count>,

@@ -90,7 +90,27 @@ pub(crate) fn refusal(
                 "an entity has not answered {cause} yet, and would execute it twice; wait for the answer"
             )
         }
+        SkipReason::Terminating if instance != root => format!("{subject} is being stopped; wait for its end"),
         SkipReason::Terminating => "its termination was requested; wait for its end".to_owned(),
+        SkipReason::NotTerminated => {
+            "--to-end only takes a termination back, and it is not terminated; a failed instance needs `durahub instance repair`".to_owned()
+        }
+        SkipReason::Cancelled => format!(
+            "{subject} was cancelled, so its work may be compensated or unwanted; if it must go on, choose the step for a reset; see: {list_steps}"
+        ),
+        SkipReason::HandlerHasBegun => format!(
+            "{subject} has a handler that has begun a step, such as a refund, so it cannot simply go on; see: {}",
+            instance_command("get", instance, &format!("--task-hub {hub}"))
+        ),
+        SkipReason::ParentHasFailure => format!(
+            "its parent {instance} has got its failure, and would not get its result; if the parent was terminated too, its reset \
+             continues both; see: {}",
+            instance_command("reset", instance, &format!("--to-end --dry-run --task-hub {hub}"))
+        ),
+        SkipReason::ChildPurged => format!(
+            "{subject} was purged, and could only start from its beginning; if it may, reset to the step of that child; see: {}",
+            instance_command("steps", root, &format!("--task-hub {hub}"))
+        ),
         SkipReason::Cancelling => "it is being cancelled or undone; wait for its end".to_owned(),
         SkipReason::Undone => {
             let undone = preview.undone.clone().unwrap_or_default();

@@ -24,7 +24,12 @@ impl HubView {
         options: &FamilyOptions,
     ) -> Result<RepairReport, Status> {
         let request = self.family_request(options).await?;
-        Ok(RepairReport::preview(&self.api.plan_family(id, request.clone()).await?, &request))
+        let mut report =
+            RepairReport::preview(&self.api.plan_family(id, request.clone()).await?, &request);
+        if report.groups.is_empty() {
+            report.waits_for = self.waiting_reasons(id).await?.into_iter().next().map(|it| it.text);
+        }
+        Ok(report)
     }
 
     pub(crate) async fn repair_family(

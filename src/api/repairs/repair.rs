@@ -11,8 +11,8 @@ use tonic::Status;
 use super::advice::{self, Attempt};
 use crate::api::status::{from_cluster_error, from_rejection};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{ControlStep, Repair, RepairOptions, Revision, StepResult};
-use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepRef, UndoneBy};
+use crate::engine::command::{ControlStep, Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepEffect, StepRef, UndoneBy};
 use crate::engine::state::SkipReason;
 use crate::engine::state::message::ParentRef;
 use crate::engine::{Command, HubId, InstanceKey, Rejection};
@@ -114,6 +114,9 @@ impl Api {
         hub: HubId,
         options: RepairOptions,
     ) -> Result<RepairOptions, Status> {
+        if options.to_end {
+            self.require(Feature::ResetsToEnd, "a reset to the end")?;
+        }
         let limits = self.stored_limits(hub).await?;
         let defers_children =
             limits.iter().any(|it| it.settings.kind() == own::WorkKind::Orchestrator);
@@ -131,7 +134,15 @@ impl Api {
     ) -> Result<CheckedRepair, Status> {
         let at = InstanceKey::new(hub, instance);
         let query = GetRepair { at, step: step.cloned(), now: self.now(), ..Default::default() };
-        let checked = self.check_family(query.clone(), options, undoes_anyway).await?;
+        let mut checked = self.check_family(query.clone(), options, undoes_anyway).await?;
+        if checked.options.to_end
+            && checked.preview.refusal.is_none()
+            && let Some(parent) = &checked.parent
+            && self.ask_parent(hub, instance, parent).await?.gets_failure()
+        {
+            let (instance, reason) = (parent.instance.clone(), SkipReason::ParentHasFailure);
+            checked.preview.refusal = Some(PreviewRefusal { instance, reason, steps: Vec::new() });
+        }
         // Only the descendants' answers show whose events a reset must drop.
         let forgotten_senders = checked.preview.forgotten_senders();
         if forgotten_senders.is_empty() {
@@ -243,7 +254,7 @@ impl Api {
             warnings.splice(..0, of_handlers);
             let rules = view.end_rules();
             if rules.on_cancel.len() + rules.on_failure.len() > 0
-                && !checked.preview.steps().is_empty()
+                && checked.preview.steps().iter().any(|it| it.effect() != StepEffect::Arrives)
             {
                 warnings.push(
                     "a later handler will not get the attempts that this repair forgets or repeats"
@@ -299,6 +310,10 @@ impl Api {
                 | SkipReason::Undone
                 | SkipReason::DueUndoing
                 | SkipReason::RunsOnce
+                | SkipReason::Cancelled
+                | SkipReason::HandlerHasBegun
+                | SkipReason::ParentHasFailure
+                | SkipReason::ChildPurged
                 | SkipReason::RunningHandler) => reason,
                 reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,

@@ -40,6 +40,9 @@ pub(crate) struct RepairReport {
     pub(crate) changes: u32,
     /// Whether a handler must finish first. Repeat the request until this is false.
     pub(crate) is_waiting: bool,
+    /// Only in a preview without groups, for an instance that has not ended: what it waits for, such as a fix. For people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) waits_for: Option<String>,
 }
 
 /// Instances that a repair treats alike.
@@ -175,6 +178,7 @@ impl RepairReport {
             matches!(it.treatment, repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits)
         });
         RepairReport {
+            waits_for: None,
             attempt: format!("{:016x}", request.attempt),
             repeats: repeats(plan, &steps),
             steps,

@@ -15,7 +15,8 @@ use crate::api::model::{
 };
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, StepControl, StepResult, TaskId};
+use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
+use crate::engine::read::{FindQueuedEvents, QueuedEvent};
 use crate::engine::repair::GetNextAttempts;
 use crate::input::choice::{deserialize_by_name, one_of};
 use crate::input::payload;
@@ -23,7 +24,8 @@ use crate::input::payload;
 /// Maximum size of the message with which an operator fails a step, in bytes.
 const ERROR_BYTES: usize = 4096;
 
-/// A change of an open step. `resend`, `complete` and `fail` are for activities, and `fire` is for timers.
+/// A change of an open step. `resend`, `complete` and `fail` are for activities, `fire` is for timers, and `drop` is for external
+/// events that are still queued.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepAction {
@@ -31,15 +33,17 @@ pub(crate) enum StepAction {
     Complete,
     Fail,
     Fire,
+    Drop,
 }
 
 deserialize_by_name!(StepAction);
 
 impl StepAction {
-    pub(crate) const ALL: [Self; 4] = [Self::Resend, Self::Complete, Self::Fail, Self::Fire];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Resend, Self::Complete, Self::Fail, Self::Fire, Self::Drop];
 
     pub(crate) fn name(self) -> &'static str {
-        ["resend", "complete", "fail", "fire"][self as usize]
+        ["resend", "complete", "fail", "fire", "drop"][self as usize]
     }
 
     pub(crate) fn from_name(name: &str) -> Result<Self, Status> {
@@ -49,16 +53,20 @@ impl StepAction {
 
     /// The kind of the steps to which the action applies.
     pub(crate) fn kind(self) -> StepKind {
-        if self == Self::Fire { StepKind::Timer } else { StepKind::Activity }
+        match self {
+            Self::Resend | Self::Complete | Self::Fail => StepKind::Activity,
+            Self::Fire => StepKind::Timer,
+            Self::Drop => StepKind::EventReceived,
+        }
     }
 
     pub(crate) fn stored(self) -> StepControl {
-        [StepControl::Resend, StepControl::Complete, StepControl::Fail, StepControl::Fire]
-            [self as usize]
+        use StepControl::{Complete, Drop, Fail, Fire, Resend};
+        [Resend, Complete, Fail, Fire, Drop][self as usize]
     }
 }
 
-/// A request to change an open activity or timer.
+/// A request to change an open activity or timer, or to drop a queued event.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(example = json!({ "action": "fire", "dryRun": true }))]
@@ -101,6 +109,8 @@ struct CheckedStep {
     retry_note: Option<String>,
     /// Set if the activity has outlived its execution.
     unawaited: Option<TaskId>,
+    /// For a queued event: the field of the command.
+    event_hash: u64,
 }
 
 pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
@@ -169,6 +179,34 @@ impl HubView {
         Err(Status::failed_precondition(format!("{} {problem}", run.instance_id())))
     }
 
+    /// Returns the one queued event that `text` means. The steps of `run` may lack it, because they end after 250 such events.
+    async fn find_queued_event(&self, run: &Execution, text: &str) -> Result<QueuedEvent, Status> {
+        self.api.require(Feature::HeldBugs, "the action drop")?;
+        let id = run.instance_id();
+        let query =
+            FindQueuedEvents { at: InstanceKey::new(self.id, id), wanted: step_ref("step", text)? };
+        let found = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
+        let problem = match &found.events[..] {
+            [] if run.status.has_ended() => {
+                "has ended; a reset with --drop-event leaves a kept event out".to_owned()
+            }
+            [] => format!(
+                "has no queued event as its step {}; list its steps; only a reset drops an event that is in the history",
+                excerpt(text)
+            ),
+            [event] if event.is_in_backlog => format!(
+                "has step {} in its backlog, where it holds nothing up; drop it when the earlier events have arrived",
+                event.number
+            ),
+            [event] => return Ok(event.clone()),
+            [a, b, ..] => format!(
+                "has several queued events with this name, such as {} and {}; pass a number",
+                a.number, b.number
+            ),
+        };
+        Err(Status::failed_precondition(format!("{id} {problem}")))
+    }
+
     async fn check_step(
         &self,
         id: &str,
@@ -198,6 +236,16 @@ impl HubView {
                 ErrorReason::ChangedMeanwhile.error(format!("{id} has begun another execution"))
             );
         }
+        if action == StepAction::Drop {
+            let QueuedEvent { number, hash, .. } = self.find_queued_event(&run, step).await?;
+            return Ok(CheckedStep {
+                run,
+                number,
+                retry_note: None,
+                unawaited: None,
+                event_hash: hash,
+            });
+        }
         let retried = self.next_attempts(&run).await?;
         let step = Self::find_step(&run, &retried, step, action)?;
         let (number, unawaited) = (step.number, step.unawaited_key.as_deref().cloned());
@@ -216,7 +264,7 @@ impl HubView {
                 "the step has failed, so the action applies to its next attempt; {advice}"
             ));
         }
-        Ok(CheckedStep { run, number: number as u32, retry_note, unawaited })
+        Ok(CheckedStep { run, number: number as u32, retry_note, unawaited, event_hash: 0 })
     }
 
     /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
@@ -226,7 +274,7 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<RepairPreview, Status> {
-        let CheckedStep { run, number, retry_note, unawaited } =
+        let CheckedStep { run, number, retry_note, unawaited, .. } =
             self.check_step(id, step, request).await?;
         let mut preview = RepairPreview::default();
         if run.status == InstanceStatus::Failed && unawaited.is_none() {
@@ -242,6 +290,11 @@ impl HubView {
             );
         } else if let Some(note) = retry_note {
             preview.warnings.push(note);
+        } else if request.action == StepAction::Drop {
+            preview.warnings.push(
+                "the event and its data are deleted for good, and its sender is not told"
+                    .to_owned(),
+            );
         } else if request.action != StepAction::Fire {
             preview.warnings.push("a worker that is executing the activity is not stopped, so that run can still take effect".to_owned());
         }
@@ -258,7 +311,7 @@ impl Api {
         step: &str,
         request: StepRequest,
     ) -> Result<own::ControlStepResponse, Status> {
-        let CheckedStep { run, number, retry_note, unawaited } =
+        let CheckedStep { run, number, retry_note, unawaited, event_hash } =
             hub.check_step(id, step, &request).await?;
         let StepRequest { action, result, error, no_retry, .. } = request;
         let result = result.map(Text::from);
@@ -294,6 +347,7 @@ impl Api {
             result,
             failure,
             unawaited,
+            event_hash,
         };
         self.propose_step_control(command).await.map(|()| response)
     }

@@ -71,7 +71,7 @@ pub(crate) fn stored_options(
     options: &RepairOptions,
     is_reset: bool,
 ) -> Result<command::RepairOptions, Status> {
-    let RepairOptions { repeat_failed, shift_timers, ref drop_events, .. } = *options;
+    let RepairOptions { repeat_failed, shift_timers, ref drop_events, to_end, .. } = *options;
     if repeat_failed && is_reset {
         return Err(Status::invalid_argument(
             "repeatFailed: only a rewind has this option; a reset repeats all steps from its step on",
@@ -79,6 +79,9 @@ pub(crate) fn stored_options(
     }
     if !drop_events.is_empty() && !is_reset {
         return Err(Status::invalid_argument("dropEvents: only a reset can drop events"));
+    }
+    if to_end && !is_reset {
+        return Err(Status::invalid_argument("toEnd: only a reset has this option"));
     }
     if drop_events.len() > DROPPED_MAX || drop_events.iter().any(|it| it.len() > NAME_BYTES) {
         return Err(Status::invalid_argument(
@@ -89,6 +92,7 @@ pub(crate) fn stored_options(
     Ok(command::RepairOptions {
         repeats_failed: repeat_failed,
         shifts_timers: shift_timers,
+        to_end,
         dropped_events: dropped_events.collect::<Result<_, _>>()?,
         ..Default::default()
     })
@@ -151,6 +155,17 @@ pub(crate) fn step_ref(field: &str, text: &str) -> Result<StepRef, Status> {
         ))),
         Ok(number) => Ok(StepRef { number: Some(number), name: String::new() }),
         Err(_) => Ok(StepRef { number: None, name: text.to_owned() }),
+    }
+}
+
+/// Reads the step of a reset. One to the end has none, so it gets an empty reference.
+fn step_of_reset(to: &str, to_end: bool) -> Result<StepRef, Status> {
+    match to_end {
+        false => step_ref("to", to),
+        true if to.is_empty() => Ok(StepRef::default()),
+        true => {
+            Err(Status::invalid_argument("to: a reset to the end has no step; omit to or toEnd"))
+        }
     }
 }
 
@@ -225,7 +240,8 @@ impl HubView {
         to: Option<&str>,
         options: &RepairOptions,
     ) -> Result<RepairPreview, Status> {
-        let step = to.map(|to| step_ref("to", to)).transpose()?;
+        let to = to.or(options.to_end.then_some(""));
+        let step = to.map(|to| step_of_reset(to, options.to_end)).transpose()?;
         let stored =
             self.api.complete_options(self.id, stored_options(options, step.is_some())?).await?;
         let check = self.api.check_repair(self.id, id, step.as_ref(), stored, options.undo_anyway);
@@ -251,7 +267,7 @@ impl Api {
         options: ResetOptions,
     ) -> Result<Vec<String>, Status> {
         let request = RepairRequest {
-            step: Some(step_ref("to", &options.to)?),
+            step: Some(step_of_reset(&options.to, options.to_end)?),
             options: stored_options(&options.repair_options(), true)?,
             reason: options.reason.map(Text::from),
             token: options.revision,

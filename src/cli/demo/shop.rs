@@ -12,7 +12,11 @@ use super::context::{self, Context, Outcome, value_of};
 use crate::cli::bench::worker::{ActivityResult, Names, Program};
 use crate::clock;
 
+/// The file of `durahub hub init`, with shorter times and the rules of the shop.
 pub(super) const HUB_FILE: &str = r#"
+hold_on = ["bugs"]
+keep_generations = 3
+
 [retention]
 completed = "1h"
 failed = "2h"
@@ -29,6 +33,7 @@ undoes = true
 
 [activities."*"]
 retry_for = "1h"
+timeout = "10m"
 
 [activities.print_label]
 retry_except = ["InvalidAddress"]

@@ -149,8 +149,14 @@ fn add(done: &mut Vec<RepairGroup>, mut group: RepairGroup) {
 
 fn explain_idle(preview: &RepairReport, is_idempotent: bool) -> Result<(), Failure> {
     if preview.groups.is_empty() {
-        let text =
-            "nothing has changed: neither the instance nor a child that it awaits needs a repair";
+        let text = format!(
+            "nothing has changed: neither the instance nor a child that it awaits needs a repair{}",
+            preview
+                .waits_for
+                .as_ref()
+                .map(|it| format!(". {}", output::escape_controls(it)))
+                .unwrap_or_default()
+        );
         return Failure::new(Reason::Unchanged, text).unless(is_idempotent);
     }
     let advice = if preview.has(Treatment::IsUndone) { "; add --start-over" } else { "" };
@@ -161,7 +167,10 @@ fn explain_idle(preview: &RepairReport, is_idempotent: bool) -> Result<(), Failu
 fn print(report: &RepairReport, output: Output) -> anyhow::Result<()> {
     match output {
         Output::Json => json::print(report),
-        Output::Table if report.groups.is_empty() => output::print("Nothing is left to repair.\n"),
+        Output::Table if report.groups.is_empty() => {
+            let wait = report.waits_for.iter().map(|it| output::escape_controls(it) + "\n");
+            output::print(&format!("Nothing is left to repair.\n{}", String::from_iter(wait)))
+        }
         Output::Table => output::print(&report_text(report)),
     }
 }

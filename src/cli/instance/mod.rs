@@ -30,7 +30,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use durahub_proto::wire::OrchestrationStatus;
 use prost_types::Timestamp;
 
-pub(super) use self::read::ending_of;
+pub(super) use self::read::{ending_in, explain};
 use super::connect::{ChangesData, ServerArgs, durable_task_client};
 use super::failure::{Failure, Reason};
 use super::values::{

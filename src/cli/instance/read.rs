@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::Until;
-use crate::api::model::Ending;
+use crate::api::model::{Ending, Hold};
 use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
@@ -54,8 +54,11 @@ fn print_instance(output: Output, state: &Instance, notes: &Notes) -> anyhow::Re
     match output {
         Output::Table => {
             let retention = retention.map(|text| format!("\n{}\n", output::escape_controls(text)));
+            let trace =
+                hold_in(notes).and_then(|it| it.failure.stack_trace).map(|it| stack_trace(&it));
             output::print(
                 &(output::instance(state, &notes.reasons, &ending_in(notes).unwrap_or_default())
+                    + &trace.unwrap_or_default()
                     + &retention.unwrap_or_default()),
             )
         }
@@ -67,9 +70,23 @@ fn print_instance(output: Output, state: &Instance, notes: &Notes) -> anyhow::Re
             if let Some(ending) = ending_in(notes) {
                 json["ending"] = serde_json::json!(ending);
             }
+            if let Some(hold) = hold_in(notes) {
+                json["hold"] = serde_json::json!(hold);
+            }
             output::print_json(&json)
         }
     }
+}
+
+fn hold_in(notes: &Notes) -> Option<Hold> {
+    serde_json::from_str(&notes.hold_json).ok()
+}
+
+fn stack_trace(trace: &str) -> String {
+    let lines = trace
+        .lines()
+        .map(|line| format!("  {}\n", output::escape_controls(&line.replace('\t', "  "))));
+    format!("\nStack trace:\n{}", String::from_iter(lines))
 }
 
 fn instance_json(state: &Instance, waiting: &[WaitingReason]) -> Value {
@@ -89,15 +106,15 @@ async fn waiting_reasons(connection: Connection, state: &Instance) -> Vec<Waitin
     }
 }
 
-pub(super) fn ending_in(notes: &Notes) -> Option<Ending> {
+pub(in crate::cli) fn ending_in(notes: &Notes) -> Option<Ending> {
     serde_json::from_str(&notes.ending_json).ok()
 }
 
-pub(in crate::cli) async fn ending_of(connection: Connection, id: &str) -> Ending {
+pub(super) async fn ending_of(connection: Connection, id: &str) -> Ending {
     ending_in(&explain(connection, id).await).unwrap_or_default()
 }
 
-pub(super) async fn explain(connection: Connection, id: &str) -> Notes {
+pub(in crate::cli) async fn explain(connection: Connection, id: &str) -> Notes {
     let request =
         own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: false };
     let response = InstanceServiceClient::new(connection).get_waiting_reasons(request).await;

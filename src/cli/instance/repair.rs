@@ -49,7 +49,7 @@ pub(in crate::cli) struct ResetArgs {
 pub(in crate::cli) struct StepArgs {
     /// Id of the instance.
     id: String,
-    /// Number of the step, or its name if no other open step has this name.
+    /// Number of the step, or its name if no other open step or queued event has this name.
     step: String,
     /// The change.
     #[arg(value_enum)]
@@ -81,6 +81,8 @@ enum StepAction {
     Fail,
     /// Fire the timer now.
     Fire,
+    /// Delete an external event that is still queued, for example one whose wrong data holds the instance.
+    Drop,
 }
 
 /// The field that shows whether a server knows the options of repairs. An older one would ignore them.
@@ -176,16 +178,23 @@ impl Repairs {
         ))
     }
 
-    pub(super) async fn executions(mut self, instance_id: String) -> anyhow::Result<()> {
-        let list: Items<ExecutionInfo> =
-            parse(self.client.list_executions(own::ListExecutionsRequest { instance_id }).await)?;
+    pub(in crate::cli) async fn read_executions(
+        &mut self,
+        id: &str,
+    ) -> anyhow::Result<Items<ExecutionInfo>> {
+        let request = own::ListExecutionsRequest { instance_id: id.to_owned() };
+        parse(self.client.list_executions(request).await)
+    }
+
+    pub(super) async fn executions(mut self, id: String) -> anyhow::Result<()> {
+        let list = self.read_executions(&id).await?;
         if self.output == Output::Json {
             return json::print(&list);
         }
         output::print(&output::list(["EXECUTION", "STATUS", "UNTIL"], &list.items, |it| {
             [
                 output::escape_controls(&it.execution_id),
-                it.status.name().to_owned(),
+                it.status_word().to_owned(),
                 json::time(it.ended_at),
             ]
         }))
@@ -277,14 +286,24 @@ impl Repairs {
             return Ok(());
         }
         let id = output::escape_controls(&instance_id);
-        let to = preview.step.map(|step| step.to_string()).unwrap_or_default();
+        let to = preview
+            .step
+            .filter(|_| !options.to_end)
+            .map(|step| step.to_string())
+            .unwrap_or_default();
+        let (question, place) = match options.to_end {
+            true => {
+                (format!("Continue {id} where it has stopped?"), "where it has stopped".to_owned())
+            }
+            false => (format!("Reset {id} to step {to}?"), format!("before step {to}")),
+        };
         if !args.yes {
-            confirm::ask(&format!("Reset {id} to step {to}?"), "reset")?;
+            confirm::ask(&question, "reset")?;
         }
-        let options = ResetOptions { to: to.clone(), revision: Some(preview.revision), ..options };
+        let options = ResetOptions { to, revision: Some(preview.revision), ..options };
         self.client.reset_instance(options.into_wire(instance_id)).await.map_err(Failure::from)?;
         match self.output {
-            Output::Table => output::print(&format!("{id}: continues before step {to}\n")),
+            Output::Table => output::print(&format!("{id}: continues {place}\n")),
             Output::Json => Ok(()),
         }
     }
@@ -320,6 +339,7 @@ impl Repairs {
             StepAction::Complete => ("complete", "was completed"),
             StepAction::Fail => ("fail", "has failed"),
             StepAction::Fire => ("fire", "has fired"),
+            StepAction::Drop => ("drop", "was dropped"),
         };
         let mut request = own::ControlStepRequest {
             instance_id: id.clone(),

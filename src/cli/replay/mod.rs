@@ -1,34 +1,34 @@
 //! `durahub replay`: lets a new worker replay stored histories before it is deployed.
 //!
 //! The command only reads from the server. It is the worker's scheduler itself ([`scheduler`]), sends it nothing but
-//! turns, and only judges its answers ([`verdict`], [`steps`]).
+//! turns ([`check`]), and only judges its answers ([`verdict`], [`steps`]).
 
+mod check;
 mod scheduler;
 mod steps;
 mod verdict;
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{own, wire};
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
+use self::check::Checker;
 use self::scheduler::Scheduler;
-use self::verdict::{Replay, Verdict, judge_termination};
-use super::connect::{Connection, HubArg, Output, ServerArgs, durable_task_client};
+use self::verdict::Verdict;
+use super::connect::{Connection, HubArg, Output, ServerArgs};
 use super::failure::{Failure, Reason};
-use super::instance::Repairs;
-use super::instance::ending_of;
 use super::output;
 use super::values::{filter_text, parse_duration};
-use crate::api::model::{StepKind, StepState};
 use crate::telemetry::logs;
 
 /// Number of histories that the command reads and sends at the same time.
@@ -40,7 +40,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Args, Debug)]
 pub(super) struct ReplayArgs {
     /// Filter as in durahub instance list, such as 'name:OrderFlow'. Without the word status:, the command checks the
-    /// running and the suspended instances.
+    /// running, the suspended and the held instances.
     #[arg(value_name = "FILTER")]
     words: Vec<String>,
     /// Port on 127.0.0.1 to which the new worker connects. 0 selects a free port.
@@ -52,6 +52,10 @@ pub(super) struct ReplayArgs {
     /// Fail with the exit code 3 if no instance matches, for example because of a mistake in the filter.
     #[arg(long)]
     fail_if_empty: bool,
+    /// Also check the newest history from before each instance's continue-as-new. It has the steps that the current one has
+    /// not reached yet. The task hub needs the setting keep-generations.
+    #[arg(long)]
+    previous_generation: bool,
     #[command(flatten)]
     server: ServerArgs,
     #[command(flatten)]
@@ -83,8 +87,9 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
 
     let mut verdicts =
         vec![Verdict::Unchecked("no worker has answered".to_owned()); instances.len()];
+    let checker = Checker::new(connection, scheduler, args.previous_generation);
     let checks = instances.iter().enumerate().map(|(index, instance)| {
-        let check = check(connection.clone(), &scheduler, instance);
+        let check = checker.check(instance);
         async move { (index, check.await) }
     });
     let mut checks = stream::iter(checks).buffer_unordered(AT_ONCE).enumerate();
@@ -100,16 +105,38 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
             reported = Instant::now();
         }
     }
+    if args.previous_generation && !checker.has_found_previous_generation() {
+        output::note(
+            "no previous generation was checked; an instance keeps one from its first continue-as-new after `durahub hub set --keep-generations`",
+        );
+    }
     report(args.server.output, &instances, &verdicts)
 }
 
 async fn list(connection: Connection, query: &str) -> Result<Vec<own::Instance>, Failure> {
-    use own::InstanceStatus::{Running, Suspended};
-    let has_status = query
-        .to_lowercase()
-        .split_whitespace()
-        .any(|word| ["status:", "ended:", "error:"].iter().any(|it| word.starts_with(it)));
-    let statuses = if has_status { Vec::new() } else { vec![Running.into(), Suspended.into()] };
+    use own::InstanceStatus::{Pending, Running, Suspended};
+    let lower_case = query.to_lowercase();
+    let has_word = |start| lower_case.split_whitespace().any(|word| word.starts_with(start));
+    if ["status:", "ended:", "error:"].into_iter().any(has_word) {
+        return list_with(connection, query, &[]).await;
+    }
+    if has_word("held:") {
+        return list_with(connection, query, &[Pending, Running, Suspended]).await;
+    }
+    // An instance that is held in its first turn is still pending.
+    let held = list_with(connection.clone(), &format!("{query} held:yes"), &[Pending]).await?;
+    let mut instances = list_with(connection, query, &[Running, Suspended]).await?;
+    let listed: BTreeSet<_> = instances.iter().map(|it| it.instance_id.clone()).collect();
+    instances.extend(held.into_iter().filter(|it| !listed.contains(&it.instance_id)));
+    Ok(instances)
+}
+
+async fn list_with(
+    connection: Connection,
+    query: &str,
+    statuses: &[own::InstanceStatus],
+) -> Result<Vec<own::Instance>, Failure> {
+    let statuses = statuses.iter().map(|it| (*it).into()).collect();
     let filter = own::InstanceFilter { statuses, query: query.to_owned(), ..Default::default() };
     let mut request =
         own::ListInstancesRequest { filter: Some(filter), page_size: 1000, ..Default::default() };
@@ -122,56 +149,6 @@ async fn list(connection: Connection, query: &str) -> Result<Vec<own::Instance>,
         }
         request.after = page.next_after;
     }
-}
-
-async fn check(
-    connection: Connection,
-    scheduler: &Scheduler,
-    instance: &own::Instance,
-) -> anyhow::Result<Verdict> {
-    let request = wire::StreamInstanceHistoryRequest {
-        instance_id: instance.instance_id.clone(),
-        ..Default::default()
-    };
-    let chunks = durable_task_client(connection.clone()).stream_instance_history(request).await;
-    let (mut chunks, mut events) = (chunks.map_err(Failure::from)?.into_inner(), Vec::new());
-    while let Some(chunk) = chunks.message().await.map_err(Failure::from)? {
-        events.extend(chunk.events);
-    }
-    // The history lacks its end, but no worker will replay it.
-    if ending_of(connection.clone(), &instance.instance_id).await.undoing_since.is_some() {
-        return Ok(Verdict::Fits);
-    }
-    let Some(replay) = Replay::of(events) else { return Ok(Verdict::Fits) };
-    let unchecked = |reason: &str| Verdict::Unchecked(reason.to_owned());
-    let mut verdict = scheduler
-        .answer(instance, &replay)
-        .await
-        .map_or_else(unchecked, |actions| replay.judge(&actions));
-    if let Some(probe) = replay.clone().with_termination()
-        && verdict == Verdict::Fits
-    {
-        verdict = scheduler
-            .answer(instance, &probe)
-            .await
-            .map_or_else(unchecked, |actions| judge_termination(&actions));
-    }
-    for turn in steps::turn_checks(&replay.past_events) {
-        if verdict != Verdict::Fits {
-            break;
-        }
-        let answer = scheduler.answer(instance, &turn.replay(&replay.past_events)).await;
-        verdict = answer.map_or_else(unchecked, |actions| turn.judge(&actions));
-    }
-    // Until the first turn after a repair, the history lacks the steps that the repair repeats.
-    if matches!(verdict, Verdict::Differs(_))
-        && let Ok(steps) =
-            Repairs::new(connection, Output::Json).read_steps(&instance.instance_id, "").await
-        && steps.iter().any(|step| step.kind == StepKind::Rewind && step.state == StepState::Queued)
-    {
-        return Ok(Verdict::Unchecked("no worker has run it since its rewind or reset".to_owned()));
-    }
-    Ok(verdict)
 }
 
 fn report(format: Output, instances: &[own::Instance], verdicts: &[Verdict]) -> anyhow::Result<()> {

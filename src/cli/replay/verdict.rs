@@ -9,6 +9,8 @@ use prost::Message as _;
 
 use crate::cli::output;
 use crate::clock;
+use crate::engine::repair::{comes_from_step, is_nondeterminism};
+use crate::policy::hold_on::HoldOn;
 
 const ENDS_EARLY: &str = "the new code ends where the history goes on";
 
@@ -21,6 +23,18 @@ pub(super) enum Verdict {
     /// The worker does something that the history does not contain. The SDKs raise no error for this.
     Differs(String),
     Unchecked(String),
+}
+
+impl Verdict {
+    /// Adds to the reason where it applies.
+    pub(super) fn in_place(mut self, place: &str) -> Verdict {
+        if let Verdict::Fails(reason) | Verdict::Differs(reason) | Verdict::Unchecked(reason) =
+            &mut self
+        {
+            *reason = format!("{place}: {reason}");
+        }
+        self
+    }
 }
 
 /// A turn without news: the worker must answer it with no action, except for the end that the history already has.
@@ -41,7 +55,10 @@ impl Replay {
                 Some(EventType::ExecutionRewound(_)) => continue,
                 Some(EventType::OrchestratorStarted(_)) => last_turn = past_events.len(),
                 Some(EventType::ExecutionCompleted(end)) => {
-                    has_completed = end.orchestration_status() == OrchestrationStatus::Completed;
+                    has_completed = matches!(
+                        end.orchestration_status(),
+                        OrchestrationStatus::Completed | OrchestrationStatus::ContinuedAsNew
+                    );
                     // New code may well treat the turn of a failure or a termination in another way.
                     if !has_completed {
                         past_events.truncate(last_turn);
@@ -68,6 +85,29 @@ impl Replay {
         self.new_events.push(event_now(EventType::ExecutionResumed(Default::default())));
         self.new_events.push(event_now(EventType::ExecutionTerminated(Default::default())));
         (!self.has_completed).then_some(self)
+    }
+
+    /// Fails only if the server would hold this turn again. Fixed code may well go on to fail on purpose.
+    pub(super) fn judge_held_turn(
+        &self,
+        actions: &[wire::OrchestratorAction],
+        hold_on: HoldOn<'_>,
+    ) -> Verdict {
+        let error = actions.iter().find_map(|action| match &action.orchestrator_action_type {
+            Some(Action::CompleteOrchestration(end)) => end.failure_details.as_ref(),
+            _ => None,
+        });
+        let events = self.past_events.iter().chain(&self.new_events);
+        let is_held = |error: &&wire::TaskFailureDetails| {
+            is_nondeterminism(error)
+                || (hold_on.lists(&error.error_type) && !comes_from_step(error, events))
+        };
+        error.filter(is_held).map_or(Verdict::Fits, |error| {
+            Verdict::Fails(format!(
+                "in the held turn: {}: {}",
+                error.error_type, error.error_message
+            ))
+        })
     }
 
     pub(super) fn judge(&self, actions: &[wire::OrchestratorAction]) -> Verdict {

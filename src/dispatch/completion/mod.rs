@@ -12,8 +12,8 @@
 
 mod bad_results;
 mod broken_history;
+mod holds;
 mod large_results;
-mod nondeterminism;
 mod speculation;
 
 use std::sync::Arc;
@@ -40,7 +40,7 @@ use crate::engine::{
 use crate::partition::leads;
 use crate::partition::state_machine::{Partition, VersionGate as _};
 use crate::policy::PolicyHandle;
-use crate::policy::hub_settings::runs_unawaited_activities;
+use crate::policy::hub_settings::{self, runs_unawaited_activities};
 use crate::telemetry::spans::ItemOutcome;
 
 /// If a worker sends a completion twice, the second call waits for the outcome of the first one. It checks the outcome
@@ -184,16 +184,18 @@ impl CompletionHandler {
                 Box::new(whole)
             }
         };
-        let mut keeps_activities = false;
+        let (mut keeps_activities, mut kept_generations) = (false, None);
         if ends_generation(&response.actions) {
             let record = self.hub_record(hub);
-            if let Some(hold) =
-                self.check_determinism(record.as_ref(), &turn, &mut response.actions)
+            if let Some(hold) = self.check_last_turn(record.as_ref(), &turn, &mut response.actions)
             {
                 return self.commit(guard, hold).await;
             }
             // A task hub that this node does not know yet is a new one.
             keeps_activities = record.as_ref().is_none_or(runs_unawaited_activities);
+            let is_known = self.of(hub, &turn.instance).supports(Feature::KeptGenerations);
+            kept_generations =
+                record.filter(|_| is_known).as_ref().map(hub_settings::kept_generations);
         } else if response.session_milliseconds > 0 && response.num_events_processed.is_none() {
             // The leader changes only turns that end a generation, so this one is committed as the worker has run it.
             guard.session = Some(Box::new(KeptTurn {
@@ -224,6 +226,7 @@ impl CompletionHandler {
                 .filter(|n| *n > 0),
             id_length: policy.instance_id_length as u32,
             keeps_activities,
+            kept_generations,
             resends_events: response.resends_events,
             merges_history: true,
             inherits_tags: true,

@@ -40,7 +40,7 @@ impl Dispatcher {
                 return Some(at.hub);
             }
             Effect::HoldEnded { at } => {
-                // The same command queues the new turn.
+                // The same command queues the new turn, if there is one.
                 let key = WorkKey::Turn { instance: at.instance.into() };
                 self.queues.with_hub(at.hub, |hub| hub.waiting.remove(&key));
             }
@@ -113,6 +113,9 @@ impl Dispatcher {
                 self.watchers.notify_hub_deleted(hub);
             }
             Effect::RunsEnded(runs) => self.metrics.record_runs(&runs, since),
+            Effect::ContinuedAsNew { at, name } => {
+                self.metrics.record_continuation(at, name, since)
+            }
             Effect::InstanceStarted { hub } => self.metrics.for_hub(hub).started.increment(1),
             Effect::InstanceEnded { hub, status, nanos } => {
                 self.metrics.for_hub(hub).record_end(status, nanos, since);

@@ -25,6 +25,7 @@ use crate::dispatch::reporting::item_spans::ItemSpans;
 use crate::dispatch::reporting::time_series::LOAD_INTERVAL;
 use crate::dispatch::work_item::{is_current, read_name};
 use crate::dispatch::work_queues::WorkQueues;
+use crate::engine::read::Query as _;
 use crate::engine::{HubId, read};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
@@ -128,7 +129,13 @@ impl Dispatcher {
             });
             let (held, undoings, retries) = stored.unwrap_or_default();
             for (hub, held) in held {
-                loads.entry(hub).and_modify(|load| load.held += held);
+                // A suspended instance is held without a work item.
+                self.queues.with_hub(hub, |_| ());
+                let holds =
+                    partition.try_read_stale(|rows| read::GetHolds { hub }.run(&EngineView(rows)));
+                let load = loads.entry(hub).or_default();
+                load.held += held;
+                load.hold_groups.extend(holds.unwrap_or_default().groups);
             }
             for (hub, since) in undoings {
                 // Without a queue, the gauge would keep its last value for ever.

@@ -21,8 +21,8 @@ use crate::dispatch::reporting::names::{NameTables, OTHER_NAMES};
 use crate::dispatch::reporting::schedule_gaps::ScheduleGaps;
 use crate::dispatch::reporting::time_series::TimeSeries;
 use crate::dispatch::work_queues::HubLoad;
-use crate::engine::read::excerpt;
-use crate::engine::{EndedRuns, HubId};
+use crate::engine::read::{HoldGroup, excerpt};
+use crate::engine::{EndedRuns, HubId, InstanceKey, RunKind};
 use crate::telemetry::metrics as names;
 
 /// Maximum number of task hubs with time series of their own. All other task hubs share one series. Otherwise a client
@@ -32,6 +32,8 @@ const NAMED_HUBS: usize = 200;
 const OTHER_HUBS: &str = "(other)";
 /// In each task hub, this many names of harmful items get their own series. All further names share one.
 const HARMFUL_NAMES: usize = 20;
+/// The same for the pairs of a name and an error with which orchestrations are held.
+const HELD_GROUPS: usize = 20;
 /// Label values for the kinds of work, in the order of [`WorkKind`].
 const KINDS: [&str; WorkKind::COUNT] = ["turn", "activity", "entity"];
 
@@ -62,6 +64,8 @@ pub(crate) struct HubMeter {
     harmful: Mutex<BTreeMap<(String, &'static str), Gauge>>,
     overdue: Gauge,
     held: Gauge,
+    /// By the values of the labels `name` and `error`.
+    held_by_error: Mutex<BTreeMap<[String; 2], Gauge>>,
     longest_undoing: Gauge,
     longest_retry: Gauge,
     schedules_with_gaps: Gauge,
@@ -142,6 +146,7 @@ impl HubMeter {
             longest_undoing: gauge!(names::LONGEST_UNDOING, "hub" => hub.clone()),
             longest_retry: gauge!(names::LONGEST_RETRY, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
+            held_by_error: Mutex::default(),
             skipped_runs: omitted("skipped"),
             missed_runs: omitted("missed"),
             schedules_with_gaps: gauge!(names::SCHEDULES_WITH_GAPS, "hub" => hub.clone()),
@@ -187,6 +192,28 @@ impl HubMeter {
         }
     }
 
+    /// The series add up to `total`, because the one for other names also has the orchestrations that no group lists.
+    fn set_held(&self, total: u64, groups: &[HoldGroup]) {
+        let (mut gauges, mut counts) = (self.held_by_error.lock(), BTreeMap::<_, u64>::new());
+        let others = [OTHER_NAMES; 2].map(str::to_owned);
+        let unlisted = total.saturating_sub(groups.iter().map(|it| it.count).sum());
+        let listed = groups.iter().map(|it| ([it.name.clone(), it.error_type.clone()], it.count));
+        for (mut labels, count) in [(others.clone(), unlisted)].into_iter().chain(listed) {
+            if gauges.len() > HELD_GROUPS && !gauges.contains_key(&labels) {
+                labels.clone_from(&others);
+            }
+            let (hub, [name, error]) = (self.name.clone(), labels.clone());
+            let new =
+                || gauge!(names::HELD_BY_ERROR, "hub" => hub, "name" => name, "error" => error);
+            gauges.entry(labels.clone()).or_insert_with(new);
+            *counts.entry(labels).or_default() += count;
+        }
+        for (labels, gauge) in &*gauges {
+            gauge.set(counts.get(labels).map_or(0.0, |count| *count as f64));
+        }
+        self.held.set(total as f64);
+    }
+
     /// Sets the gauges. `now` is the current time in nanoseconds since the Unix epoch.
     fn set(&self, load: &HubLoad, now: i64) {
         self.streams.set(load.streams as f64);
@@ -195,7 +222,7 @@ impl HubMeter {
         self.overdue.set(load.overdue as f64);
         self.longest_undoing.set(seconds(load.longest_undoing));
         self.longest_retry.set(seconds(load.longest_retry));
-        self.held.set(load.held as f64);
+        self.set_held(load.held, &load.hold_groups);
         self.schedules_with_gaps.set(load.schedules_with_gaps as f64);
         for (kind, meter) in self.kinds.iter().enumerate() {
             let (ready, leased) = load.items[kind];
@@ -268,6 +295,16 @@ impl HubMetrics {
     pub(crate) fn record_runs(&self, runs: &EndedRuns, now: i64) {
         let meter = self.for_hub(runs.at.hub);
         self.names.lock().record(runs, now, &meter.name);
+    }
+
+    /// Counts a continue-as-new as a success. Otherwise all runs that an endless orchestration ends would be failures.
+    pub(crate) fn record_continuation(&self, at: InstanceKey, name: String, now: i64) {
+        self.for_hub(at.hub).recent.lock().record_continuation(now);
+        let kind = RunKind::Orchestration;
+        self.record_runs(
+            &EndedRuns { at, kind, name, count: 1, nanos: None, errors: Vec::new() },
+            now,
+        );
     }
 
     /// Returns recent measurements of a task hub. A task hub that shares its metrics with others has none.

@@ -20,6 +20,9 @@ pub(crate) const PERIODS: [i64; 2] = [MINUTE, 24 * MINUTE];
 /// Interval at which the node records the numbers of waiting and leased work items.
 pub(crate) const LOAD_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The index of [`Sample::ended`] for continue-as-new.
+pub(crate) const CONTINUED: usize = 3;
+
 /// Histograms count durations in units of this many nanoseconds.
 const UNIT: f64 = 100_000.0;
 
@@ -43,6 +46,11 @@ impl TimeSeries {
             *grow_to(&mut sample.ended, outcome) += 1;
             *grow_to(&mut sample.durations, bucket_of(nanos)) += 1;
         }
+    }
+
+    /// Records that an orchestration has continued as new.
+    pub(crate) fn record_continuation(&mut self, now: i64) {
+        self.current(now).for_each(|sample| *grow_to(&mut sample.ended, CONTINUED) += 1);
     }
 
     /// Records the numbers of waiting and leased work items. A sample keeps the highest numbers of its period.

@@ -135,7 +135,7 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         ),
         "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
         "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
-        "startOver" | "repeatFailed" | "shiftTimers" | "undoAnyway" => {
+        "startOver" | "repeatFailed" | "shiftTimers" | "toEnd" | "undoAnyway" => {
             (json!({ "type": "boolean" }), "The option of the change that this request shows.")
         }
         "dropEvents" => (text, "The option of a reset, with commas between its entries."),

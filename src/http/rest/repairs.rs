@@ -54,9 +54,9 @@ async fn repair_orchestration(request: ApiRequest) -> Answer<RepairReport> {
 
 /// Shows what a rewind or a reset would do.
 ///
-/// With `to`, the preview is that of a reset. The request changes nothing.
+/// With `to` or `toEnd`, the preview is that of a reset. The request changes nothing.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/preview", tag = "Orchestrations",
-    params(("to", Query), ("repeatFailed", Query), ("shiftTimers", Query), ("dropEvents", Query), ("undoAnyway", Query)),
+    params(("to", Query), ("toEnd", Query), ("repeatFailed", Query), ("shiftTimers", Query), ("dropEvents", Query), ("undoAnyway", Query)),
     responses((status = 200, body = RepairPreview)))]
 async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
     let options = RepairOptions {
@@ -64,6 +64,7 @@ async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
         shift_timers: request.switch("shiftTimers")?,
         drop_events: request.query.list("dropEvents"),
         undo_anyway: request.switch("undoAnyway")?,
+        to_end: request.switch("toEnd")?,
     };
     Ok(Json(
         request.hub().await?.preview(&request.id(), request.query.optional("to"), &options).await?,

@@ -13,7 +13,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::model::{HubView, InstanceStatus, ItemKind, MINUTE, Percentiles, Time, excerpt};
+use crate::api::model::{
+    HeldInstances, HubView, InstanceStatus, ItemKind, MINUTE, Percentiles, Time, excerpt,
+};
 use crate::dispatch::reporting::names::figures::{self, first_minute};
 use crate::dispatch::reporting::time_series::SAMPLES;
 use crate::engine::read;
@@ -41,7 +43,8 @@ pub(crate) struct HubHealth {
     pub(crate) missing_nodes: Vec<u64>,
 }
 
-/// The figures of one name. A run is an attempt of an activity, an ended orchestration, or an operation of an entity.
+/// The figures of one name. A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation
+/// of an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NameHealth {
@@ -61,6 +64,9 @@ pub(crate) struct NameHealth {
     pub(crate) failing: Option<Failing>,
     pub(crate) slowdown: Option<Slowdown>,
     pub(crate) last_error: Option<RunError>,
+    /// The held instances by the type of their error, the most frequent first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) held: Vec<HeldInstances>,
     /// Only in the answer for one name: the last ten causes, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) causes: Vec<ErrorCause>,
@@ -142,7 +148,18 @@ impl HubView {
         let name = name.map(|it| excerpt(it).to_lowercase());
         let mut active = self.active_orchestrations().await?;
         active.retain(|it| name.as_ref().is_none_or(|name| it.name.to_lowercase() == *name));
-        Ok(self.read_health(&NamesOf { name, has_open_items: true }, active).await)
+        let mut health = self.read_health(&NamesOf { name, has_open_items: true }, active).await;
+        for held in self.held_instances().await {
+            let is_meant = |it: &&mut NameHealth| {
+                it.kind == ItemKind::Orchestrator
+                    && it.name.to_lowercase() == held.name.to_lowercase()
+            };
+            if let Some(name) = health.names.iter_mut().find(is_meant) {
+                name.held.push(held);
+            }
+        }
+        health.names.sort_by_key(|it| it.held.is_empty() && it.failing.is_none());
+        Ok(health)
     }
 
     /// Returns the names that fail or have become slow, without the messages of their errors.
@@ -231,6 +248,7 @@ impl HubView {
             failing: Failing::find(&figures, now),
             slowdown: if has_usual_duration { Slowdown::find(&figures, now) } else { None },
             last_error: figures.errors.first().map(|it| self.run_error(it)),
+            held: Vec::new(),
             causes: if request.name.is_some() { self.causes(figures.errors) } else { Vec::new() },
             points: points_of(&figures.samples, now),
             name: figures.name,

@@ -8,7 +8,7 @@ use toml::Value;
 
 use super::options::{self, PER_TAG, TASK_HUB};
 use super::values::key_text;
-use crate::policy::hub_settings::FROZEN;
+use crate::policy::hub_settings::{self, FROZEN};
 use crate::policy::{handlers, idle_entities};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +68,7 @@ impl EntryName {
             Section::Rules(WorkKind::Orchestrator).entry(name)
         } else if let Some(name) = setting.strip_prefix(idle_entities::PREFIX) {
             Section::Rules(WorkKind::Entity).entry(name)
-        } else if setting.starts_with(options::RETENTION_PREFIX) {
+        } else if hub_settings::is_retention(setting) {
             Section::Retention.entry("")
         } else {
             Section::Top.entry("")

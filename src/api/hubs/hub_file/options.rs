@@ -10,7 +10,7 @@ use super::schedule_options::{SCHEDULE_OPTIONS, ScheduleOption};
 use super::values::{Shape, is_same_key, text_of, texts_of};
 use crate::engine::state::EndRules;
 use crate::input::choice;
-use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS};
+use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, Values};
 use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE, SWITCH, TEXTS, list};
 use crate::policy::{handlers, idle_entities};
 
@@ -47,10 +47,14 @@ pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
         all.push(FileOption { section, key: name.replace('-', "_"), help, shape, place });
     };
     for setting in HUB_SETTINGS.iter().filter(|it| it.name != FROZEN) {
-        let (section, name, shape) = match setting.name.strip_prefix(RETENTION_PREFIX) {
-            Some(status) => (Section::Retention, status, Shape::Duration),
-            None => (Section::Top, setting.name, Shape::Choice(setting.choices)),
+        let (section, shape) = match setting.values {
+            Values::Retention => (Section::Retention, Shape::Duration),
+            Values::Choice(choices) => (Section::Top, Shape::Choice(choices)),
+            Values::ErrorTypes => (Section::Top, Shape::Texts),
+            Values::Count => (Section::Top, Shape::Number),
         };
+        let status = setting.name.strip_prefix(RETENTION_PREFIX);
+        let name = status.filter(|_| section == Section::Retention).unwrap_or(setting.name);
         add(section, name, shape, Place::Setting(setting.name), setting.help);
     }
     for option in LIMIT_OPTIONS {
@@ -105,21 +109,14 @@ impl FileOption {
     /// Returns the value in the form of an export. `None` for the default.
     pub(super) fn get(&self, entry: &Entry, at: &EntryName, tag: &str) -> Option<Value> {
         match self.place {
-            Place::Limit(option) => {
-                let text = (option.get)(entry.limits.get(tag)?)?;
-                match self.shape {
-                    Shape::Texts => list(&text).ok().map(Value::from),
-                    Shape::Switch => choice::switch(&text).ok().map(Value::from),
-                    _ => {
-                        let float = |_| text.parse().map(Value::Float);
-                        let number = text.parse().map(Value::Integer).or_else(float);
-                        Some(number.unwrap_or(Value::String(text)))
-                    }
-                }
-            }
+            Place::Limit(option) => self.value_of((option.get)(entry.limits.get(tag)?)?),
             _ if !tag.is_empty() => None,
             Place::Setting(prefix) => {
-                entry.settings.get(&format!("{prefix}{}", at.name)).cloned().map(Value::String)
+                let text = entry.settings.get(&format!("{prefix}{}", at.name))?.clone();
+                match self.shape {
+                    Shape::Texts | Shape::Number => self.value_of(text),
+                    _ => Some(Value::String(text)),
+                }
             }
             Place::Undoes => {
                 let (marked, others): (Vec<_>, Vec<_>) = marks(entry, at)
@@ -132,6 +129,29 @@ impl FileOption {
         }
     }
 
+    /// Turns a value as it would follow a flag into that of a file.
+    fn value_of(&self, text: String) -> Option<Value> {
+        match self.shape {
+            Shape::Texts => list(&text).ok().map(Value::from),
+            Shape::Switch => choice::switch(&text).ok().map(Value::from),
+            _ => {
+                let float = |_| text.parse().map(Value::Float);
+                let number = text.parse().map(Value::Integer).or_else(float);
+                Some(number.unwrap_or(Value::String(text)))
+            }
+        }
+    }
+
+    /// The reverse of [`FileOption::value_of`].
+    fn text_of(&self, value: &Value) -> Result<String, String> {
+        match value {
+            Value::Array(_) if self.shape == Shape::Texts => {
+                Ok(serde_json::json!(texts_of(value)?).to_string())
+            }
+            _ => text_of(value),
+        }
+    }
+
     /// Reads a value. The error is the remedy.
     pub(super) fn set(
         &self,
@@ -141,20 +161,14 @@ impl FileOption {
         value: &Value,
     ) -> Result<(), String> {
         match self.place {
-            Place::Setting(_) if value.is_bool() => {
+            Place::Setting(_) if value.is_bool() && self.shape != Shape::Number => {
                 Err("write a text in quotes, or omit the option".to_owned())
             }
-            Place::Setting(prefix) => set_setting(entry, prefix, &at.name, &text_of(value)?),
+            Place::Setting(prefix) => set_setting(entry, prefix, &at.name, &self.text_of(value)?),
             Place::Undoes => set_undoes(entry, at, &text_of(value)?),
             Place::Limit(option) => {
                 let limit = entry.limits.entry(tag.to_owned()).or_insert_with(|| target(at, tag));
-                let text = match value {
-                    Value::Array(_) if self.shape == Shape::Texts => {
-                        serde_json::json!(texts_of(value)?).to_string()
-                    }
-                    _ => text_of(value)?,
-                };
-                (option.set)(limit, &text)?;
+                (option.set)(limit, &self.text_of(value)?)?;
                 match limit.is_paused() {
                     true => {
                         Err("0 is a pause, and a file has none; use `durahub hub limit --pause`"

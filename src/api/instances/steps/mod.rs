@@ -65,15 +65,27 @@ pub(crate) struct ExecutionInfo {
     /// Time of the end, or of the reset that has replaced the execution.
     pub(crate) ended_at: Option<Time>,
     pub(crate) is_current: bool,
+    /// Whether the setting `keep-generations` keeps it. Its status is then `completed`, and its output is the next input.
+    #[serde(default)]
+    #[schema(required)]
+    pub(crate) continued_as_new: bool,
     /// Whether a next run has replaced it.
     #[serde(skip)]
     pub(crate) is_run: bool,
 }
 
+impl ExecutionInfo {
+    /// The status for people.
+    pub(crate) fn status_word(&self) -> &'static str {
+        if self.continued_as_new { "continued as new" } else { self.status.name() }
+    }
+}
+
 fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
-    let earlier = record.earlier.iter().map(|it| ExecutionInfo {
+    let earlier = record.replaced_executions().into_iter().map(|it| ExecutionInfo {
         execution_id: it.execution_id.clone(),
         status: it.status().into(),
+        continued_as_new: it.status() == wire::OrchestrationStatus::ContinuedAsNew,
         ended_at: Some(Time(it.ended)),
         is_current: false,
         is_run: it.is_run,
@@ -83,6 +95,7 @@ fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
         status: record.status().into(),
         ended_at: record.completed.map(Time),
         is_current: true,
+        continued_as_new: false,
         is_run: false,
     };
     earlier.chain([current]).collect()
@@ -119,6 +132,11 @@ impl Execution {
     /// the instance.
     pub(crate) fn began_at(&self) -> Time {
         self.summary.began_at
+    }
+
+    /// Whether this is a kept generation.
+    pub(crate) fn has_continued_as_new(&self) -> bool {
+        self.executions.iter().any(|it| it.execution_id == self.execution_id && it.continued_as_new)
     }
 
     /// Whether a repair may have given the instance this history from its first turn on.
@@ -188,15 +206,29 @@ impl HubView {
             Some(wire::history_event::EventType::ExecutionCompleted(end)) => end,
             _ => Default::default(),
         };
+        // Each generation has its own input.
+        let first = self.read_events(run, 0).await?.into_iter().take(2);
+        let input = first
+            .filter_map(|it| wire::HistoryEvent::decode(it).ok()?.event_type)
+            .find_map(|it| match it {
+                wire::history_event::EventType::ExecutionStarted(started) => started.input,
+                _ => None,
+            });
         Ok(Instance {
             status: run.status,
             execution_id: run.execution_id.clone(),
             last_updated_at: run.ended_at.unwrap_or_default(),
             completed_at: run.ended_at,
-            sizes: [instance.sizes[0], end.result.as_ref().map(|it| it.len()), None],
+            sizes: [
+                input.as_ref().map(|it| it.len()),
+                end.result.as_ref().map(|it| it.len()),
+                None,
+            ],
+            input: self.visible(input),
             output: self.visible(end.result),
             custom_status: None,
             ending: None,
+            hold: None,
             failure: end.failure_details.map(|failure| self.failure_of(failure)),
             ..instance
         })
@@ -233,7 +265,11 @@ impl HubView {
         let mut record = details.record.take().ok_or_else(|| self.no_instance(id))?;
         let executions = executions_of(&record);
         if !execution.is_empty() && execution != record.execution_id {
-            let earlier = record.earlier.into_iter().rfind(|it| it.execution_id == execution);
+            let earlier = record
+                .replaced_executions()
+                .into_iter()
+                .rfind(|it| it.execution_id == execution)
+                .cloned();
             let missing =
                 || Status::not_found(format!("{id} has no stored execution {execution:.100}"));
             let earlier = earlier.ok_or_else(missing)?;

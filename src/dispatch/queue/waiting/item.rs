@@ -166,6 +166,11 @@ impl QueuedItem {
         self.earlier().pause.map(|pause| pause.until)
     }
 
+    /// Whether the item pauses after a failure, and not for one worker.
+    pub(crate) fn is_in_backoff(&self) -> bool {
+        self.earlier().pause.is_some_and(|pause| pause.except.is_none())
+    }
+
     pub(crate) fn end_pause(&mut self) {
         if let Some(earlier) = &mut self.earlier {
             earlier.pause = None;

@@ -109,6 +109,12 @@ impl WaitingItems {
         }
     }
 
+    /// Returns `false` if the item does not wait.
+    pub(crate) fn end_pause(&mut self, key: &WorkKey) -> bool {
+        self.change(key, QueuedItem::end_pause);
+        self.items.contains_key(key)
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Uptime> {
         self.pauses.first()
     }

@@ -63,7 +63,7 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
         Action::named(name).ok_or_else(|| Status::not_found("this page does not exist"))?;
     let text = values.optional("payload").map(str::to_owned);
     let recursive = values.get("children") == "include";
-    let RepairOptions { repeat_failed, shift_timers, drop_events, undo_anyway } =
+    let RepairOptions { repeat_failed, shift_timers, drop_events, undo_anyway, to_end } =
         repair::options_in(values);
     Ok(match action {
         Action::Raise => ActionRequest::Raise(RaiseOptions {
@@ -90,6 +90,7 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
         }),
         Action::Reset => ActionRequest::Reset(ResetOptions {
             to: values.get("to").to_owned(),
+            to_end,
             reason: text,
             revision: values.optional("revision").map(str::to_owned),
             shift_timers,

@@ -10,7 +10,7 @@ use super::{Form, repair};
 use crate::api::actions::FamilyOptions;
 use crate::api::model::{Action, HubView, RepairGroup, RepairReport, Treatment};
 use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{name, number, sentence};
+use crate::http::dashboard::parts::text::{name, number, sentence, shorten};
 use crate::http::dashboard::parts::{form_button, instance_link, symbol, warnings};
 use crate::http::parameters::Parameters;
 
@@ -42,6 +42,7 @@ pub(super) async fn form(
             input type="hidden" name="payload" value=(values.get("payload"));
         } @else if report.groups.is_empty() {
             p { "Neither the instance nor a child that it awaits needs a repair." }
+            @if let Some(text) = &report.waits_for { p { (shorten(text, repair::LINE_LENGTH)) } }
         } @else {
             (repeats(&report))
             p { (Action::Repair.effect("this instance and its descendants")) }

@@ -20,8 +20,9 @@ pub(super) async fn form(
 ) -> Result<Form, Status> {
     let action = request.action;
     let step = values.optional("to").map(str::to_owned);
-    if action == Action::Reset && step.is_none() {
+    if action == Action::Reset && step.is_none() && !request.to_end {
         return Ok(repair::ask_for_step(
+            page,
             "Reset instances".to_owned(),
             values,
             "Name of the activity",
@@ -44,7 +45,9 @@ pub(super) async fn form(
         }
         (warnings(&found.notes))
         p.lead {
-            @if may_change { (action.effect(&targets)) } @else { "No matching instance allows this action." }
+            @if !may_change { "No matching instance allows this action." }
+            @else if request.to_end { (repair::TO_END.replace("{}", &targets)) }
+            @else { (action.effect(&targets)) }
         }
         @if let Some(report) = &found.repair {
             (family::plan(page, values, report))

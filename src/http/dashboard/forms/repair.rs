@@ -7,8 +7,8 @@ use super::action::options;
 use super::fields::{choice, json, optional, required};
 use super::{Form, refusal};
 use crate::api::model::{
-    Action, AffectedSteps, HubView, InstanceStatus, RepairOptions, RepairPreview, StepAction,
-    StepEffect, StepKind, StepRequest, StepState, effect_lines,
+    Action, AffectedSteps, Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step,
+    StepAction, StepEffect, StepKind, StepRequest, StepState, effect_lines,
 };
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{name, shorten};
@@ -16,10 +16,14 @@ use crate::http::dashboard::parts::{form_button, symbol, warnings};
 use crate::http::parameters::Parameters;
 
 /// Maximum length of a line in a preview.
-const LINE_LENGTH: usize = 800;
+pub(super) const LINE_LENGTH: usize = 800;
 
 /// Maximum number of events that a form offers to drop.
 const OFFERS_MAX: usize = 5;
+
+/// The effect of a reset to the end. `{}` stands for its targets.
+pub(super) const TO_END: &str =
+    "Continues {} from the moment of the termination. No completed step runs again.";
 
 pub(super) async fn form(
     page: &Page,
@@ -30,17 +34,20 @@ pub(super) async fn form(
 ) -> Result<Form, Status> {
     let (title, to) = (format!("{} {}", action.info().label, name(id)), values.optional("to"));
     let is_reset = action == Action::Reset;
-    if is_reset && to.is_none() {
+    let to_end = values.has("to-end");
+    if is_reset && to.is_none() && !to_end {
         let run = hub.execution(id).await?;
         let mut names: Vec<_> = run.steps().iter().map(|step| step.name.clone()).collect();
         names.sort();
         names.dedup();
-        return Ok(ask_for_step(title, values, "Step: a number or a name", &names));
+        return Ok(ask_for_step(page, title, values, "Step: a number or a name", &names));
     }
     let step = if is_reset { to } else { None };
     let preview = hub.preview(id, step, &options_in(values)).await?;
     let mut summary = action.effect("this instance");
-    if let Some(number) = preview.step
+    if to_end {
+        summary = TO_END.replace("{}", "this instance");
+    } else if let Some(number) = preview.step
         && let Some(step) = hub.execution(id).await?.steps().get(number as usize)
     {
         let step = format!("{} (step {number})", name(&step.name));
@@ -56,7 +63,7 @@ pub(super) async fn form(
             (warnings(&preview.warnings))
             (option_fields(page, action, values, &preview.steps))
             @if let Some(step) = preview.step {
-                input type="hidden" name="to" value=(step);
+                @if !to_end { input type="hidden" name="to" value=(step); }
                 input type="hidden" name="revision" value=(preview.revision);
             }
             (options(action, values, &[], None))
@@ -76,6 +83,7 @@ pub(super) fn options_in(values: &Parameters) -> RepairOptions {
         repeat_failed: values.has("repeat-failed"),
         shift_timers: values.has("shift-timers"),
         undo_anyway: values.has("undo-anyway"),
+        to_end: values.has("to-end"),
         drop_events: values
             .all("drop-event")
             .filter(|it| !it.is_empty())
@@ -99,8 +107,10 @@ pub(super) fn option_fields(
     if has(StepEffect::FiresAtOnce) && !chosen.shift_timers {
         offers.push(("shift-timers", "yes", "Move the timers".to_owned()));
     }
-    let events =
-        steps.iter().filter(|it| action == Action::Reset && it.effect == StepEffect::ArrivesAgain);
+    let events = steps.iter().filter(|it| {
+        action == Action::Reset
+            && matches!(it.effect, StepEffect::ArrivesAgain | StepEffect::Arrives)
+    });
     offers.extend(
         events
             .take(OFFERS_MAX)
@@ -120,6 +130,7 @@ pub(super) fn option_fields(
 
 /// The first page of a reset. Its button only shows the preview.
 pub(super) fn ask_for_step(
+    page: &Page,
     title: String,
     values: &Parameters,
     label: &str,
@@ -129,6 +140,7 @@ pub(super) fn ask_for_step(
         p { "A reset continues from just before a step. The next page shows which steps run again." }
         (required(values, "to", label, names))
         input type="hidden" name="show" value="preview";
+        p { "A termination by mistake needs no step. " (form_button(&page.here().with("to-end", "yes"), "Take it back…")) }
     };
     Form { title, body, submit: Some("Show the preview".to_owned()), is_destructive: false }
 }
@@ -169,6 +181,9 @@ pub(super) async fn step_form(
     values: &mut Parameters,
 ) -> Result<Form, Status> {
     let run = hub.execution(id).await?;
+    if let Some(event) = run.steps().get(number).filter(|it| it.kind == StepKind::EventReceived) {
+        return drop_form(hub, &run, event).await;
+    }
     let next_attempt = hub.next_attempts(&run).await?.remove(&number);
     let step = run
         .steps()
@@ -229,5 +244,22 @@ pub(super) async fn step_form(
         body,
         submit: preview.refusal.is_none().then(|| verb.to_owned()),
         is_destructive: false,
+    })
+}
+
+async fn drop_form(hub: &HubView, run: &Execution, event: &Step) -> Result<Form, Status> {
+    let (id, request) = (run.instance_id(), StepRequest::of(StepAction::Drop));
+    let preview = Box::pin(hub.preview_step(id, &event.number.to_string(), &request)).await?;
+    let body = html! {
+        input type="hidden" name="execution" value=(run.execution_id);
+        input type="hidden" name="do" value=(StepAction::Drop.name());
+        p { "The orchestrator does not get this event. A held instance tries its turn again at once." }
+        (warnings(&preview.warnings))
+    };
+    Ok(Form {
+        title: format!("Drop {}, step {} of {}", name(&event.name), event.number, name(id)),
+        body,
+        submit: Some("Drop".to_owned()),
+        is_destructive: true,
     })
 }

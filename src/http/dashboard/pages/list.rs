@@ -313,6 +313,8 @@ fn details(page: &Page, instance: &Instance) -> Markup {
             @if let Some(message) = &failure.error_message { ": " (message) }
         }
     };
+    // The field that the user has searched for can be anywhere in the status.
+    let shows_whole_status = page.query.get("q").to_lowercase().contains("custom:");
     html! {
         @if let Some(cause) = &instance.end_cause {
             @if cause == "deadline" { "The deadline has passed" } @else { (capitalize(cause)) }
@@ -321,15 +323,19 @@ fn details(page: &Page, instance: &Instance) -> Markup {
         }
         @if let Some(retrying) = &instance.retrying {
             @if let Some(retries) = &retrying.server_retries {
-                span.wraps { b { (name(&retrying.step)) } " " (retry_text(page, retries)) }
+                // A line may break only between two clauses.
+                span.wraps {
+                    b { (name(&retrying.step)) }
+                    @for clause in retry_text(page, retries).split_inclusive(';') { " " span.clause { (clause.trim()) } }
+                }
             } @else {
                 "Retrying " b { (name(&retrying.step)) } " after " (error(&retrying.failure))
             }
-            @if let Some(status) = &instance.custom_status { span.muted { " · " (status) } }
+            @if let Some(status) = &instance.custom_status { span.muted.wraps[shows_whole_status] { " · " (status) } }
         } @else if let Some(failure) = &instance.failure {
             (error(failure))
         } @else if let Some(status) = &instance.custom_status {
-            span.muted { @if instance.status.has_ended() { "Last status: " } (status) }
+            span.muted.wraps[shows_whole_status] { @if instance.status.has_ended() { "Last status: " } (status) }
         }
     }
 }

@@ -41,11 +41,12 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                 "" => hub.instance(id).await?,
                 _ => hub.instance_in(&hub.execution_by_id(id, execution).await?).await?,
             };
+            let error = it.error().map(error_text);
             vec![
                 ("input", it.input),
                 ("output", it.output),
                 ("status", it.custom_status),
-                ("error", it.failure.as_ref().map(error_text)),
+                ("error", error),
             ]
         }
     };

@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use super::text::{bytes, count, name, number, rough_duration};
 use crate::api::Call;
 use crate::api::model::{
-    Cluster, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ScheduleGap, ServerRetries,
-    Time,
+    Cluster, HeldInstances, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ScheduleGap,
+    ServerRetries, Time,
 };
 use crate::http::dashboard::links::{Link, Section};
 use crate::http::dashboard::page::Page;
@@ -169,6 +169,19 @@ pub(crate) fn retry_text(page: &Page, retries: &ServerRetries) -> String {
     retries.describe(&time_of_day(page, retries.since))
 }
 
+/// The sentence about the instances of one name that are held with one error.
+pub(crate) fn held_text(held: &HeldInstances) -> String {
+    let (instances, error) = (count(held.count, "instance", "instances"), name(&held.error_type));
+    let verb = if held.count == 1 { "is" } else { "are" };
+    let subject = format!("{instances} of {} {verb} held", name(&held.name));
+    match held.is_bug {
+        true => format!("{subject} by {error}. Deploy a fix."),
+        false => format!(
+            "{subject}, because the workers' code does not fit their history ({error}). Roll the deploy back."
+        ),
+    }
+}
+
 /// The sentence about a schedule that has skipped or missed runs.
 pub(crate) fn gap_text(page: &Page, schedule: &str, gap: &ScheduleGap) -> String {
     let reason = match &gap.blocking_instance_id {
@@ -258,10 +271,15 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             links.hub
         ),
         HubProblem::Held(held) => {
+            let filter = format!("held:yes name:{}", quote(&held.name));
+            link = Some(("Held instances".to_owned(), links.list(&filter)));
+            held_text(held)
+        }
+        HubProblem::MoreHeld(held) => {
             link = Some(("Held instances".to_owned(), links.list("held:yes")));
             format!(
-                "{} held, because the workers' code does not fit their history. Roll the deploy back.",
-                count(held, "orchestration is", "orchestrations are")
+                "{} for a fix or a rollback.",
+                count(held, "other orchestration waits", "other orchestrations wait")
             )
         }
         HubProblem::FailedHandlers(failed, filter) => {

@@ -145,7 +145,10 @@ fn row(page: &Page, it: &NameHealth) -> Markup {
             }
             td.trend { (chart_of_runs(it).render_small(&it.points)) }
             td.cut {
-                @if let Some(last) = &it.last_error { span.muted { (relative_time(last.at)) } " " (error(last)) }
+                @if let Some(held) = it.held.first() {
+                    (number(held.count)) " held by " span.bad { (text::name(&held.error_type)) }
+                    @if let Some(message) = &held.error_message { ": " (message) }
+                } @else if let Some(last) = &it.last_error { span.muted { (relative_time(last.at)) } " " (error(last)) }
             }
         }
     }
@@ -154,6 +157,7 @@ fn row(page: &Page, it: &NameHealth) -> Markup {
 fn badges(it: &NameHealth) -> Markup {
     html! {
         @if it.failing.is_some() { " " (badge("failed", "failing")) }
+        @if !it.held.is_empty() { " " (badge("warning", "held")) }
         @if it.slowdown.is_some() { " " (badge("warning", "slow")) }
         @if it.is_paused { " " (badge("suspended", "paused")) }
     }
@@ -185,7 +189,7 @@ fn footnote(health: &HubHealth) -> Markup {
     html! {
         p.footnote {
             span {
-                "A run is an attempt of an activity, an ended orchestration, or an operation of an entity. "
+                "A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation of an entity. "
                 "The figures cover the last hour, and the durations only successful runs."
                 @if health.complete_since > health.since {
                     " A node started " (relative_time(health.complete_since)) ", and has no earlier figures."

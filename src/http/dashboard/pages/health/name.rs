@@ -12,7 +12,7 @@ use crate::api::model::{HubView, ItemKind, NameHealth, RunPoint};
 use crate::http::dashboard::links::{Link, Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
 use crate::http::dashboard::pages::limits::{handler_table, limit_table};
-use crate::http::dashboard::parts::attention::{pause_link, resend_link, trouble};
+use crate::http::dashboard::parts::attention::{held_text, pause_link, resend_link, trouble};
 use crate::http::dashboard::parts::chart::{Chart, percentiles};
 use crate::http::dashboard::parts::text::{count, duration, minute, name, number, relative_time};
 use crate::http::dashboard::parts::{
@@ -60,8 +60,14 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
 
 fn headline(page: &Page, it: &NameHealth) -> Markup {
     html! {
-        div.headline.failed[it.failing.is_some()].warning[it.failing.is_none() && it.slowdown.is_some()] {
+        div.headline.failed[it.failing.is_some()].warning[it.failing.is_none() && (it.slowdown.is_some() || !it.held.is_empty())] {
             @if let Some(text) = trouble(page, it) { p { (text) } }
+            @for held in &it.held {
+                p {
+                    (held_text(held)) " For example, " (instance_link(&page.links, &held.instance_id))
+                    @if let Some(message) = &held.error_message { ": " (message) }
+                }
+            }
             p { (count(it.running, "is", "are")) " running, and " (count(it.waiting, "is", "are")) " waiting." }
             @if it.is_exact() {
                 p.links { @for (label, link) in affected(&page.links, it) { a href=(link) { (label) " ›" } " " } }

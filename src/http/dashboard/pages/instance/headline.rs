@@ -41,6 +41,13 @@ pub(super) async fn show(
 ) -> Result<Markup, Status> {
     let time = duration(instance.completed_at.unwrap_or_else(Time::now).since(instance.created_at));
     let (class, sentences) = match instance.status {
+        _ if run.has_continued_as_new() => {
+            let time = duration(run.ended_at.unwrap_or_default().since(run.began_at()));
+            (
+                "completed",
+                html! { p { "Continued as new after " (time) ". The output is the input of the next generation." } },
+            )
+        }
         InstanceStatus::Failed => ("failed", why_it_failed(page, hub, instance, run, &time).await?),
         InstanceStatus::Completed | InstanceStatus::Terminated => {
             let word = capitalize(instance.status_word());
@@ -173,7 +180,11 @@ async fn why_it_waits(
     let sentences = html! {
         @if run.is_terminating { p { "The termination was requested." } }
         @for reason in &reasons { (waiting_reason(page, reason)) }
-        @if first == Some(WaitingFor::Rollback) { (repairs::nondeterminism_advice(page, instance, true)) }
+        @if instance.hold.as_ref().is_some_and(|it| it.is_bug) {
+            (repairs::queued_events(page, run))
+        } @else if first == Some(WaitingFor::Rollback) {
+            (repairs::nondeterminism_advice(page, instance, true))
+        }
         @if !events.is_empty() { (known_events(page, instance, &events)) }
     };
     Ok((class, sentences))

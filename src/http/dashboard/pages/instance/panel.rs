@@ -32,7 +32,7 @@ pub(super) fn of_instance(page: &Page, instance: &Instance, run: &Execution) -> 
             dt { "History" } dd { (count(run.event_count, "event", "events")) ", " (bytes(run.history_bytes)) }
             @if input.is_none() { dt { "Input" } dd { "none" } }
         }
-        @if let Some(error) = &instance.failure { (failure(error, &whole("error"))) }
+        @if let Some(error) = instance.error() { (failure(error, &whole("error"))) }
         (payload("Input", instance.input.as_deref(), input, &whole("input")))
         (payload("Output", instance.output.as_deref(), output, &whole("output")))
         (payload("Custom status", instance.custom_status.as_deref(), status, &whole("status")))

@@ -9,8 +9,11 @@ use crate::api::model::{
 };
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::relative_time;
-use crate::http::dashboard::parts::{form_button, instance_link, status_badge};
+use crate::http::dashboard::parts::text::{name, relative_time};
+use crate::http::dashboard::parts::{badge, form_button, instance_link, status_badge};
+
+/// The headline of a held instance links to this many events.
+const EVENTS_MAX: usize = 5;
 
 /// Whether the page offers "Repair". A completed parent cannot take the failure of a child back, so it gets no such offer.
 pub(super) fn needs_repair(instance: &Instance, children: &Children) -> bool {
@@ -34,6 +37,7 @@ pub(super) fn step_buttons(page: &Page, id: &str, step: &Step, has_next_attempt:
     let control = match (step.state, step.kind) {
         (StepState::Open, StepKind::Activity) => Some("Change…"),
         (StepState::Open, StepKind::Timer) => Some("Fire…"),
+        (StepState::Queued, StepKind::EventReceived) => Some("Drop…"),
         _ => has_next_attempt.then_some("Change…"),
     };
     html! {
@@ -58,6 +62,7 @@ pub(super) fn interventions(step: &Step) -> Markup {
                     StepAction::Complete => "completed",
                     StepAction::Fail => "failed",
                     StepAction::Fire => "fired",
+                    StepAction::Drop => "dropped",
                 }
                 " by an operator " (relative_time(it.at))
             } " "
@@ -68,7 +73,7 @@ pub(super) fn interventions(step: &Step) -> Markup {
 /// Links to the other stored executions.
 pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
     let link = page.links.instance(run.instance_id());
-    let has_runs = run.executions.iter().any(|it| it.is_run);
+    let has_runs = run.executions.iter().any(|it| it.is_run || it.continued_as_new);
     html! {
         @if page.query.has("execution") {
             p.muted {
@@ -80,8 +85,26 @@ pub(super) fn executions(page: &Page, run: &Execution) -> Markup {
                 @if has_runs { "Earlier executions: " } @else { "Before the repair: " }
                 @for it in run.executions.iter().filter(|it| !it.is_current) {
                     a href=(link.clone().with("execution", &it.execution_id)) {
-                        (status_badge(it.status)) @if let Some(at) = it.ended_at { ", " (relative_time(at)) }
+                        @if it.continued_as_new { (badge("completed", it.status_word())) } @else { (status_badge(it.status)) }
+                        @if let Some(at) = it.ended_at { ", " (relative_time(at)) }
                     } " "
+                }
+            }
+        }
+    }
+}
+
+/// Links to the first events that wait for a held instance. No fix helps if one of them has wrong data.
+pub(super) fn queued_events(page: &Page, run: &Execution) -> Markup {
+    let is_queued =
+        |it: &&Step| it.kind == StepKind::EventReceived && it.state == StepState::Queued;
+    let events: Vec<_> = run.steps().iter().filter(is_queued).take(EVENTS_MAX).collect();
+    html! {
+        @if !events.is_empty() {
+            p {
+                "If an event has wrong data, open it and drop it: "
+                @for it in events {
+                    a href=(page.here().with("step", it.number).with("of", "")) data-swap { (name(&it.name)) " ›" } " "
                 }
             }
         }

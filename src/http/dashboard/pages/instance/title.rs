@@ -85,6 +85,9 @@ fn buttons(page: &Page, instance: &Instance, children: &Children) -> Markup {
     html! {
         div.actions {
             @if let Some(link) = repair { a.button.primary href=(link) data-dialog { "Repair…" } }
+            @if instance.status_word() == "terminated" && is_offered(Action::Reset) {
+                (form_button(&links.page(Action::Reset.name()).with("id", id).with("to-end", "yes"), "Continue…"))
+            }
             @for action in in_row { (button(action)) }
             @if instance.ending.as_deref().is_some_and(can_be_waived) && page.may(Call::WaiveHandler) {
                 (form_button(&links.page("waive").with("id", id), "Waive…"))

@@ -1,14 +1,15 @@
-//! Handles a turn whose worker has stopped during the replay of the history (R4.27).
+//! Holds an orchestration whose worker has met a bug, or has stopped during the replay of the history (R4.27).
 
 use durahub_proto::wire;
 
 use super::CompletionHandler;
-use crate::engine::command::{HoldTurn, TurnId};
-use crate::engine::repair::{FilteredTurn, filter_last_turn, misplaced_action};
+use crate::engine::command::{Feature, HoldTurn, TurnId};
+use crate::engine::repair::{FilteredTurn, filter_last_turn, listed_error, misplaced_action};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, read};
-use crate::partition::state_machine::{EngineView, LocalRows};
-use crate::policy::hub_settings::holds_nondeterminism;
+use crate::partition::state_machine::{EngineView, LocalRows, VersionGate as _};
+use crate::policy::hold_on::HoldOn;
+use crate::policy::{failures, hub_settings};
 
 /// Maximum length of a worker's text in a log line or in the error of a held orchestration, in characters. Every read of the
 /// record loads this error.
@@ -17,7 +18,7 @@ const TEXT_LENGTH: usize = 2000;
 impl CompletionHandler {
     /// Removes the actions that must not run from a turn that ends its generation. Returns the command that replaces the
     /// turn, if the task hub holds the orchestration.
-    pub(super) fn check_determinism(
+    pub(super) fn check_last_turn(
         &self,
         hub: Option<&HubRecord>,
         turn: &TurnId,
@@ -25,18 +26,17 @@ impl CompletionHandler {
     ) -> Option<Command> {
         let partition = self.of(turn.hub, &turn.instance);
         // Holding loses nothing, so it is the right answer if this node does not know the task hub yet.
-        let holds = hub.is_none_or(|it| holds_nondeterminism(it, &self.policy.get()));
-        let misplaced =
-            holds.then(|| misplaced_action(&LocalRows(partition), turn, actions)).flatten();
-        let filtered = filter_last_turn(&LocalRows(partition), turn, actions);
+        let holds = hub.is_none_or(|it| hub_settings::holds_nondeterminism(it, &self.policy.get()));
+        let hold_on = hub.map_or(HoldOn::ONLY_BUGS, hub_settings::hold_on);
+        let rows = &LocalRows(partition);
+        if let Some(bug) = listed_error(rows, turn, actions, |it| hold_on.lists(it)) {
+            return Some(hold(turn, &bug, partition.supports(Feature::HeldBugs)));
+        }
+        let misplaced = holds.then(|| misplaced_action(rows, turn, actions)).flatten();
+        let filtered = filter_last_turn(rows, turn, actions);
         let replay_error = filtered.as_ref().and_then(|it| it.replay_error.as_ref());
         if holds && let Some(error) = replay_error.or(misplaced.as_ref()) {
-            let failure = wire::TaskFailureDetails {
-                error_type: shorten(&error.error_type),
-                error_message: shorten(&error.error_message),
-                ..Default::default()
-            };
-            return Some(Command::HoldTurn(HoldTurn { turn: turn.clone(), failure }));
+            return Some(hold(turn, error, false));
         }
         self.report_dropped(turn, &filtered?);
         None
@@ -71,6 +71,18 @@ impl CompletionHandler {
             .metadata()?
             .try_read_stale(|rows| read::hub(&EngineView(rows), &name))?
     }
+}
+
+fn hold(turn: &TurnId, error: &wire::TaskFailureDetails, is_bug: bool) -> Command {
+    // Python puts the line of the error last, and the other SDKs first.
+    let trace = error.stack_trace.as_ref().map(|it| failures::shortened(it.as_str(), TEXT_LENGTH));
+    let failure = wire::TaskFailureDetails {
+        error_type: shorten(&error.error_type),
+        error_message: shorten(&error.error_message),
+        stack_trace: trace.map(Into::into),
+        ..Default::default()
+    };
+    Command::HoldTurn(HoldTurn { turn: turn.clone(), failure, is_bug })
 }
 
 fn shorten(text: &str) -> String {

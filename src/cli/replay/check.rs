@@ -1,0 +1,159 @@
+//! Checks one instance: its history, the turn for which it is held, and its previous generation.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
+use durahub_proto::{own, wire};
+
+use super::scheduler::Scheduler;
+use super::steps;
+use super::verdict::{Replay, Verdict, judge_termination};
+use crate::api::model::{StepKind, StepState};
+use crate::cli::connect::{Connection, MAX_MESSAGE, Output, durable_task_client};
+use crate::cli::failure::Failure;
+use crate::cli::instance::{Repairs, ending_in, explain};
+use crate::policy::hold_on::HoldOn;
+
+pub(super) struct Checker {
+    connection: Connection,
+    scheduler: Scheduler,
+    checks_previous_generation: bool,
+    has_found_previous_generation: AtomicBool,
+}
+
+impl Checker {
+    pub(super) fn new(
+        connection: Connection,
+        scheduler: Scheduler,
+        checks_previous_generation: bool,
+    ) -> Checker {
+        let has_found_previous_generation = AtomicBool::new(false);
+        Checker { connection, scheduler, checks_previous_generation, has_found_previous_generation }
+    }
+
+    pub(super) fn has_found_previous_generation(&self) -> bool {
+        self.has_found_previous_generation.load(Ordering::Relaxed)
+    }
+
+    /// Returns the first verdict that is not [`Verdict::Fits`].
+    pub(super) async fn check(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
+        let id = &instance.instance_id;
+        let events = self.read_history(id, None).await?;
+        let notes = explain(self.connection.clone(), id).await;
+        // The history lacks its end, but no worker will replay it.
+        if ending_in(&notes).is_some_and(|it| it.undoing_since.is_some()) {
+            return Ok(Verdict::Fits);
+        }
+        let mut verdict = self.check_history(instance, events).await;
+        if matches!(verdict, Verdict::Differs(_)) && self.awaits_turn_after_repair(id).await {
+            return Ok(Verdict::Unchecked(
+                "no worker has run it since its rewind or reset".to_owned(),
+            ));
+        }
+        if verdict == Verdict::Fits && !notes.hold_json.is_empty() {
+            verdict = self.check_held_turn(instance).await?;
+        }
+        if verdict == Verdict::Fits && self.checks_previous_generation {
+            verdict = self.check_previous_generation(instance).await?;
+        }
+        Ok(verdict)
+    }
+
+    async fn check_history(&self, instance: &own::Instance, events: Vec<Bytes>) -> Verdict {
+        let Some(replay) = Replay::of(events) else { return Verdict::Fits };
+        let mut verdict = self.run(instance, &replay, |actions| replay.judge(actions)).await;
+        if let Some(probe) = replay.clone().with_termination()
+            && verdict == Verdict::Fits
+        {
+            verdict = self.run(instance, &probe, judge_termination).await;
+        }
+        for turn in steps::turn_checks(&replay.past_events) {
+            if verdict != Verdict::Fits {
+                break;
+            }
+            verdict =
+                self.run(instance, &turn.replay(&replay.past_events), |it| turn.judge(it)).await;
+        }
+        verdict
+    }
+
+    /// No history has the events of this turn, so code that still has the bug fits the history.
+    async fn check_held_turn(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
+        let request = own::GetHeldTurnRequest { instance_id: instance.instance_id.clone() };
+        let mut client = InstanceControlServiceClient::new(self.connection.clone())
+            .max_decoding_message_size(MAX_MESSAGE);
+        let turn = client.get_held_turn(request).await.map_err(Failure::from)?.into_inner();
+        let events = self.read_history(&instance.instance_id, Some(turn.execution_id)).await?;
+        // The instance is suspended, or has continued in the meantime.
+        if turn.new_events.is_empty() || events.len() != turn.history_events as usize {
+            return Ok(Verdict::Fits);
+        }
+        let past_events = Replay::of(events).map(|it| it.past_events).unwrap_or_default();
+        let replay =
+            Replay::of_turn(past_events, turn.new_events.into_iter().map(Bytes::from).collect());
+        Ok(self
+            .run(instance, &replay, |it| replay.judge_held_turn(it, HoldOn(&turn.hold_on)))
+            .await)
+    }
+
+    async fn check_previous_generation(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
+        let id = &instance.instance_id;
+        let executions = self.repairs().read_executions(id).await?.items;
+        let Some(previous) = executions.into_iter().rfind(|it| it.continued_as_new) else {
+            return Ok(Verdict::Fits);
+        };
+        self.has_found_previous_generation.store(true, Ordering::Relaxed);
+        let execution_id = Some(previous.execution_id);
+        let events = self.read_history(id, execution_id.clone()).await?;
+        if events.is_empty() {
+            return Ok(Verdict::Unchecked(
+                "its previous generation was deleted during the check".to_owned(),
+            ));
+        }
+        let verdict =
+            self.check_history(&own::Instance { execution_id, ..instance.clone() }, events).await;
+        Ok(verdict.in_place("in the previous generation"))
+    }
+
+    /// Until the first turn after a repair, the history lacks the steps that the repair repeats.
+    async fn awaits_turn_after_repair(&self, id: &str) -> bool {
+        let steps = self.repairs().read_steps(id, "").await.unwrap_or_default();
+        steps.iter().any(|step| step.kind == StepKind::Rewind && step.state == StepState::Queued)
+    }
+
+    async fn run(
+        &self,
+        instance: &own::Instance,
+        replay: &Replay,
+        judge: impl FnOnce(&[wire::OrchestratorAction]) -> Verdict,
+    ) -> Verdict {
+        match self.scheduler.answer(instance, replay).await {
+            Ok(actions) => judge(&actions),
+            Err(reason) => Verdict::Unchecked(reason.to_owned()),
+        }
+    }
+
+    async fn read_history(
+        &self,
+        id: &str,
+        execution: Option<String>,
+    ) -> Result<Vec<Bytes>, Failure> {
+        let request = wire::StreamInstanceHistoryRequest {
+            instance_id: id.to_owned(),
+            execution_id: execution.map(Into::into),
+            ..Default::default()
+        };
+        let mut client = durable_task_client(self.connection.clone());
+        let (mut chunks, mut events) =
+            (client.stream_instance_history(request).await?.into_inner(), Vec::new());
+        while let Some(chunk) = chunks.message().await? {
+            events.extend(chunk.events);
+        }
+        Ok(events)
+    }
+
+    fn repairs(&self) -> Repairs {
+        Repairs::new(self.connection.clone(), Output::Json)
+    }
+}
