@@ -192,11 +192,13 @@ func addPatterns(tasks *registry) error {
 		tasks.AddOrchestratorN("trip", trip),
 		tasks.AddOrchestratorN("track_parcel", trackParcel),
 		tasks.AddOrchestratorN("daily_report", dailyReport),
+		tasks.AddOrchestratorN("subscription", subscription),
 		tasks.AddActivityN("get_price", withInput(getPrice)),
 		tasks.AddActivityN("send_sms", withInput(sendSMS)),
 		tasks.AddActivityN("send_mail", withInput(sendMail)),
 		tasks.AddActivityN("book", withInput(book)),
 		tasks.AddActivityN("release", withInput(release)),
 		tasks.AddActivityN("is_delivered", withInput(isDelivered)),
+		tasks.AddActivityN("bill", withInput(bill)),
 	)
 }

@@ -25,13 +25,16 @@ public static class Order
 
     private static async Task<bool> IsApprovedAsync(TaskOrchestrationContext context)
     {
+        using var timer = new CancellationTokenSource();
         try
         {
-            return await context.WaitForExternalEvent<bool>("approval", TimeSpan.FromDays(3));
+            var timeout = context.CreateTimer(TimeSpan.FromDays(3), timer.Token);
+            var approval = context.WaitForExternalEvent<bool>("approval");
+            return await Task.WhenAny(approval, timeout) == approval && await approval;
         }
-        catch (OperationCanceledException)
+        finally
         {
-            return false;
+            timer.Cancel(); // .NET reports an end or a bug only when no timer is open
         }
     }
 

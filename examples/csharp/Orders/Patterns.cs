@@ -46,18 +46,24 @@ public static class Patterns
     {
         var decision = context.WaitForExternalEvent<bool>("decision"); // once, outside the loop
         using var timers = new CancellationTokenSource();
-        for (int day = 0; day < 3; day++)
+        try
         {
-            await context.CallActivityAsync("send_mail", $"Please review {subject}");
-            var tomorrow = context.CreateTimer(TimeSpan.FromDays(1), timers.Token);
-            if (await Task.WhenAny(decision, tomorrow) == decision)
+            for (int day = 0; day < 3; day++)
             {
-                timers.Cancel(); // .NET finishes an orchestration only after its timers
-                return await decision ? "approved" : "rejected";
+                await context.CallActivityAsync("send_mail", $"Please review {subject}");
+                var tomorrow = context.CreateTimer(TimeSpan.FromDays(1), timers.Token);
+                if (await Task.WhenAny(decision, tomorrow) == decision)
+                {
+                    return await decision ? "approved" : "rejected";
+                }
             }
-        }
 
-        return "expired";
+            return "expired";
+        }
+        finally
+        {
+            timers.Cancel(); // .NET reports an end or a bug only when no timer is open
+        }
     }
 
     static async Task<string> TripAsync(TaskOrchestrationContext context, string[] parts)
@@ -158,6 +164,7 @@ public static class Patterns
         tasks.AddOrchestratorFunc<int, string?>("track_parcel", TrackParcelAsync);
         tasks.AddOrchestratorFunc<string, string>("reserve", ReserveAsync);
         tasks.AddOrchestratorFunc("daily_report", DailyReportAsync);
+        tasks.AddOrchestratorFunc<Subscription.Account>("subscription", Subscription.RunAsync);
         tasks.AddEntity<Stock>("stock");
 
         tasks.AddActivityFunc<string, int>("get_price", (_, item) => 10 * item.Length);
@@ -166,5 +173,6 @@ public static class Patterns
         tasks.AddActivityFunc<string>("book", Book);
         tasks.AddActivityFunc<string>("release", (_, booking) => Console.WriteLine($"Released {booking}."));
         tasks.AddActivityFunc<int, bool>("is_delivered", (_, check) => check >= 3);
+        tasks.AddActivityFunc<Invoice>("bill", Subscription.Bill);
     }
 }

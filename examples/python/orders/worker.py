@@ -9,6 +9,7 @@ from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
 from . import activities, patterns
 from .connection import connection
 from .order import order
+from .subscription import bill, subscription
 from .undo import undo_order
 
 
@@ -21,6 +22,7 @@ def add_patterns(worker: DurableTaskSchedulerWorker) -> None:
     worker.add_orchestrator(patterns.track_parcel)
     worker.add_orchestrator(patterns.reserve)
     worker.add_orchestrator(patterns.daily_report)
+    worker.add_orchestrator(subscription)
     worker.add_entity(patterns.Stock)
     worker.add_activity(patterns.get_price)
     worker.add_activity(patterns.send_sms)
@@ -28,6 +30,7 @@ def add_patterns(worker: DurableTaskSchedulerWorker) -> None:
     worker.add_activity(patterns.book)
     worker.add_activity(patterns.release)
     worker.add_activity(patterns.is_delivered)
+    worker.add_activity(bill)
 
 
 def main() -> None:

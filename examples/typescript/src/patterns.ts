@@ -10,6 +10,7 @@ import {
   whenAny,
 } from "@microsoft/durabletask-js";
 import { DAY_IN_SECONDS, type Steps } from "./order.js";
+import { bill, subscription } from "./subscription.js";
 
 async function* totalPrice(ctx: OrchestrationContext, items: string[]): Steps<number> {
   const lookups = items.map((item) => ctx.callActivity("get_price", item));
@@ -114,6 +115,7 @@ export function addPatterns(worker: TaskHubGrpcWorker): void {
   worker.addNamedOrchestrator("track_parcel", trackParcel);
   worker.addNamedOrchestrator("reserve", reserve);
   worker.addNamedOrchestrator("daily_report", dailyReport);
+  worker.addNamedOrchestrator("subscription", subscription);
   worker.addNamedEntity("stock", () => new Stock());
 
   worker.addNamedActivity("get_price", (ctx, item: string) => 10 * item.length);
@@ -128,4 +130,5 @@ export function addPatterns(worker: TaskHubGrpcWorker): void {
   });
   worker.addNamedActivity("release", (ctx, booking: string) => console.log(`Released ${booking}.`));
   worker.addNamedActivity("is_delivered", (ctx, check: number) => check >= 3);
+  worker.addNamedActivity("bill", bill);
 }

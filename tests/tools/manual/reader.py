@@ -201,7 +201,7 @@ def main():
             break_a_typescript_test()
 
         reader.restart_secured()
-        for pattern in ("fan-out", "child", "retry", "approval", "saga", "monitor", "entity"):
+        for pattern in ("fan-out", "child", "retry", "approval", "saga", "monitor", "subscription", "entity"):
             if (pattern, LANGUAGE) not in (("entity", "Java"), ("entity", "Go")):
                 reader.follow(blocks(f"patterns/{pattern}.md"))
         reader.decide_after_a_reminder()

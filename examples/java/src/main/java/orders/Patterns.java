@@ -127,11 +127,13 @@ final class Patterns {
         worker.addOrchestration("trip", Patterns::trip);
         worker.addOrchestration("track_parcel", Patterns::trackParcel);
         worker.addOrchestration("daily_report", Patterns::dailyReport);
+        worker.addOrchestration("subscription", Subscription::run);
         worker.addActivity("get_price", ctx -> 10 * ctx.getInput(String.class).length());
         worker.addActivity("send_sms", Patterns::sendSms);
         worker.addActivity("send_mail", Patterns::sendMail);
         worker.addActivity("book", Patterns::book);
         worker.addActivity("release", Patterns::release);
         worker.addActivity("is_delivered", ctx -> ctx.getInput(Integer.class) >= 3);
+        worker.addActivity("bill", Subscription::bill);
     }
 }
