@@ -1,7 +1,6 @@
 //! Reads the held orchestrations, and the events that wait for one of them.
 
 use bytes::Bytes;
-use durahub_proto::wire;
 
 use super::{TurnBudget, TurnEvents, excerpt, hash_event, head, inbox, turn};
 use crate::repair::{History, StepKind, StepRef};
@@ -112,22 +111,18 @@ pub struct HeldTurnAnswer {
     /// Its execution id.
     #[prost(string, tag = "3")]
     pub execution_id: String,
-    /// The error of the last try.
-    #[prost(message, optional, tag = "4")]
-    pub failure: Option<wire::TaskFailureDetails>,
 }
 
 impl GetHeldTurn {
     pub(super) fn answer(&self, view: &dyn View) -> HeldTurnAnswer {
         let budget = TurnBudget { bytes: TURN_BYTES, history_bytes: Some(0) };
         let held = || {
-            let hold = head(view, &self.at)?.hold?;
+            head(view, &self.at)?.hold?;
             let turn = turn(view, &self.at, self.now, budget, TurnEvents::Inbox)?.ok()?;
             Some(HeldTurnAnswer {
                 new_events: turn.new_events,
                 history_events: turn.id.history_events,
                 execution_id: turn.execution_id,
-                failure: Some(hold.failure),
             })
         };
         held().unwrap_or_default()

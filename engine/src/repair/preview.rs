@@ -345,6 +345,10 @@ impl GetRepair {
     ) -> RepairAnswer {
         let starts_again = self.need() != ChildNeed::Ended;
         let is_replaced = other.is_some_and(|it| it.parent.is_none() && it.created >= self.since);
+        if self.has_message && self.need() == ChildNeed::Continuation {
+            // A termination may follow the message that the child still lacks.
+            return refusal(SkipReason::Terminating);
+        }
         if self.has_message {
             return if starts_again || self.is_restart {
                 RepairAnswer::default()

@@ -9,6 +9,8 @@
 //! - [`instance_sizes`] checks that an instance that reaches a limit fails or accepts no further events.
 //! - [`long_keys`] uses ids and tags that do not fit into a key.
 //! - [`backlogs`] sends an orchestration more events than fit into its history.
+//! - [`holds`] checks which errors hold an orchestration, and drops queued events.
+//! - [`kept_generations`] continues as new, and checks which histories stay.
 //! - [`cancels`] checks cancels, deadlines and the inputs of handlers.
 //! - [`endings`] mixes all ways to end at random, and guards the results of the released command sets.
 //! - [`counts`] compares the stored counts with the instances. [`jobs`] repeats and reorders the steps of jobs.
@@ -29,9 +31,11 @@ mod counts;
 mod endings;
 mod golden;
 mod history_rows;
+mod holds;
 mod index_checks;
 mod instance_sizes;
 mod jobs;
+mod kept_generations;
 mod lock_simulation;
 mod long_keys;
 mod message_simulation;

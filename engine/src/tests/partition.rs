@@ -114,6 +114,8 @@ pub(crate) struct TestPartition {
     pub(crate) command_set: u32,
     /// Whether the next turn comes from a worker that reports an end while a step is open.
     pub(crate) reports_ends: bool,
+    /// The field `CompleteTurn::kept_generations` of the next turn.
+    pub(crate) kept_generations: Option<u32>,
 }
 
 impl Default for TestPartition {
@@ -127,6 +129,7 @@ impl Default for TestPartition {
             limits,
             command_set: command::COMMAND_SET,
             reports_ends: false,
+            kept_generations: None,
         }
     }
 }
@@ -181,6 +184,7 @@ impl TestPartition {
             turn,
             actions,
             reports_ends,
+            kept_generations: self.kept_generations,
             merges_history: true,
             ..Default::default()
         };

@@ -9,6 +9,7 @@ mod once;
 mod races;
 mod repair_turns;
 mod replacements;
+mod to_end;
 mod unawaited;
 mod undoing;
 mod waiting_parents;

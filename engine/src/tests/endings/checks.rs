@@ -7,6 +7,7 @@ use crate::command::Feature;
 use crate::state::Phase;
 use crate::tests::builders::key;
 use crate::tests::index_checks::check_retries;
+use crate::tests::partition::next_turn;
 use crate::{InstanceRecord, read};
 
 impl EndingSimulation {
@@ -16,6 +17,12 @@ impl EndingSimulation {
             self.partitions().for_each(|it| check_retries(self.rows(it)));
         }
         let records = self.all_records();
+        for (instance, record) in
+            records.iter().filter(|(_, it)| it.is_held() && it.is_dispatchable())
+        {
+            let has_turn = next_turn(self.rows_of(instance), instance, self.now).is_some();
+            assert!(has_turn, "no turn can end the hold of {instance}: {record:?}");
+        }
         let earlier = std::mem::take(&mut self.state.records);
         for (instance, new) in &records {
             let is_replaced = earlier.get(instance).is_some_and(|old| old.created != new.created);
@@ -25,6 +32,9 @@ impl EndingSimulation {
         }
         for (instance, new) in &records {
             let Some(old) = earlier.get(instance).filter(|old| *old != new) else { continue };
+            let is_kept =
+                new.kept_generations.last().is_some_and(|it| it.generation == old.generation);
+            self.counts.add("kept generation", u64::from(is_kept));
             if self.has(Feature::Waivers) {
                 self.check_rerun(instance, old, new);
             }

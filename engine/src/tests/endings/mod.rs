@@ -46,6 +46,9 @@ fn every_orchestration_ends_in_the_right_order() {
         ("start over", 5),
         ("late stop", 20),
         ("waiting parent", 5),
+        ("reset to the end", 20),
+        ("dropped event", 20),
+        ("kept generation", 50),
     ];
     run_cases("DURAHUB_ENDINGS_SEED", 450, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));

@@ -7,10 +7,10 @@ use crate::Command;
 use crate::command::{
     AdvanceJob, Cancel, ControlStep, Feature, ForceTerminate, PlannedChild, Purge, PurgeTarget,
     Repair, RepairFamily, RepairOptions, RepairPlan, RepairWay, Restart, Revision, SendEvent,
-    Terminate, Waive,
+    StepControl, Terminate, Waive,
 };
 use crate::event::failure;
-use crate::read::{self, ListFilter, ListOrder};
+use crate::read::{self, FindQueuedEvents, ListFilter, ListOrder, Query as _};
 use crate::repair::{FamilyRequest, StepRef};
 use crate::state::{JobAction, JobSpec};
 use crate::tests::builders::{
@@ -29,9 +29,55 @@ impl EndingSimulation {
                 false => self.repair_a_family(),
             }
         }
+        if self.has(Feature::ResetsToEnd) && self.random.one_in(3) {
+            self.take_a_termination_back();
+        }
+        if self.has(Feature::HeldBugs) && self.random.one_in(3) {
+            self.drop_an_event();
+        }
         let instance = self.random_instance();
         let command = self.random_request(&instance);
         let _ = self.request(&instance, command);
+    }
+
+    /// Nobody checks the descendants.
+    fn take_a_termination_back(&mut self) {
+        let instance = self.random_instance();
+        let old = self.record(&instance).unwrap_or_default();
+        let defers_children = self.random.one_in(2);
+        let reset = Repair {
+            hub: HUB,
+            instance: instance.clone(),
+            step: Some(StepRef::default()),
+            revision: Revision::of(&old),
+            options: Some(RepairOptions { to_end: true, defers_children, ..Default::default() }),
+            ..Default::default()
+        };
+        if self.request(&instance, Command::Repair(reset)).is_ok() {
+            self.counts.add("reset to the end", 1);
+            assert!(old.requested_cancel().is_none(), "the cancelled {instance} goes on");
+            assert!(
+                !old.handler.is_some_and(|it| it.has_begun_step),
+                "{instance} goes on after its handler"
+            );
+        }
+    }
+
+    fn drop_an_event(&mut self) {
+        let instance = self.random_instance();
+        let wanted = StepRef { number: None, name: (*self.random.pick(&["note", "add"])).into() };
+        let found = FindQueuedEvents { at: key(&instance), wanted }.run(self.rows_of(&instance));
+        let Some(event) = found.events.last() else { return };
+        let command = ControlStep {
+            hub: HUB,
+            instance: instance.clone(),
+            generation: self.record(&instance).unwrap_or_default().generation,
+            control: StepControl::Drop.into(),
+            event_hash: event.hash,
+            ..Default::default()
+        };
+        let is_dropped = self.request(&instance, Command::ControlStep(command)).is_ok();
+        self.counts.add("dropped event", u64::from(is_dropped));
     }
 
     /// The engine must accept each command of a fresh plan, or a repair would repeat its pass for ever.
@@ -193,7 +239,7 @@ impl EndingSimulation {
             control: self.random.below(4) as i32,
             ..Default::default()
         };
-        if command.control() == crate::command::StepControl::Fail {
+        if command.control() == StepControl::Fail {
             command.failure = Some(failure("Oops", "an operator has failed the step"));
         }
         if self.has(Feature::UnawaitedSteps) && self.random.one_in(2) {

@@ -23,6 +23,7 @@ mod commands;
 mod dashboard;
 mod entities;
 mod families;
+mod holds;
 mod permits;
 mod queries;
 mod records;
@@ -116,6 +117,7 @@ fn tables() -> Vec<Entry> {
         families::records(),
         repair_turns::records(),
         repair_turns::late_requests(),
+        holds::records(),
     ];
     tables.into_iter().flatten().collect()
 }

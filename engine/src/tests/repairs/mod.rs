@@ -8,6 +8,7 @@ mod last_turn;
 mod next_attempts;
 pub(super) mod partition;
 mod program;
+mod terminations;
 
 use std::collections::BTreeSet;
 
@@ -80,6 +81,11 @@ impl Simulation<World> {
     }
 
     fn run_turn(&mut self, instance: &str, created: i64) -> bool {
+        if let Some(termination) =
+            read::termination(self.rows_of(instance), &key(instance), self.now)
+        {
+            return self.send(instance, termination).is_ok();
+        }
         let Some(turn) = next_turn(self.rows_of(instance), instance, self.now) else {
             return false;
         };

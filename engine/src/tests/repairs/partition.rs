@@ -17,7 +17,7 @@ use crate::tests::scripts::show_brief;
 use crate::time::timestamp;
 use crate::{ActionKey, Command, InstanceRecord, Reply, read};
 
-pub(super) fn error(error_type: &str, message: &str) -> wire::TaskFailureDetails {
+pub(crate) fn error(error_type: &str, message: &str) -> wire::TaskFailureDetails {
     wire::TaskFailureDetails {
         error_type: error_type.into(),
         error_message: message.into(),
@@ -157,7 +157,7 @@ impl TestPartition {
         self.try_repair_with(step, (self.command_set > 0).then(RepairOptions::default))
     }
 
-    pub(super) fn try_repair_with(
+    pub(crate) fn try_repair_with(
         &mut self,
         step: Option<StepRef>,
         options: Option<RepairOptions>,
