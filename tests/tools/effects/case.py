@@ -344,7 +344,8 @@ class Case:
             raise Refused(409, preview["refusal"])
         # The successor of a forgotten child may have replaced its descendants, because they have the same ids.
         is_forgotten = instance != self.root and self.checker.is_orphan(target, self.hub.instances())
-        if "to" not in options and not is_forgotten:
+        is_reset = "to" in options or "toEnd" in options
+        if not is_reset and not is_forgotten:
             self.checker.check_rewind(preview)
         self.checker.is_family_cut |= instance != self.root or any(it["effect"] == "startsAgain" for it in preview["steps"])
         self.checker.accept_preview(preview)
@@ -354,7 +355,7 @@ class Case:
         def send():
             if execute:
                 execute()
-            elif "to" in options:
+            elif is_reset:
                 self.hub.call("POST", instance, "/reset", {**options, "revision": preview["revision"]})
             else:
                 self.hub.call("POST", instance, "/rewind", options)

@@ -71,8 +71,9 @@ class Hub:
         return [it["event"] for it in self.read_list(instance, "history")]
 
     def executions(self, instance):
+        """Returns the current execution and those from before repairs, but no kept generations."""
         try:
-            return [it["executionId"] for it in self.call("GET", instance, "/executions")["items"]]
+            return [it["executionId"] for it in self.call("GET", instance, "/executions")["items"] if not it.get("continuedAsNew")]
         except Refused:
             return []
 

@@ -10,13 +10,14 @@ import time
 from collections import Counter
 from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 from durabletask import task
 from durabletask.azuremanaged.worker import DurableTaskSchedulerWorker
 from durabletask.entities import EntityInstanceId
 
 folder = Path(sys.argv[1])
-checks, lost_answers = Counter(), set()
+checks, visits, lost_answers = Counter(), Counter(), set()
 RETRIES = task.RetryPolicy(first_retry_interval=timedelta(milliseconds=10), max_number_of_attempts=3)
 
 manual = {}
@@ -32,6 +33,17 @@ def world_of(case):
 def record(case, line):
     with open(folder / f"{case}.log", "a") as log:
         log.write(line + "\n")
+
+
+def reach(case, place):
+    """Some places get a bug, and its fix one or two turns later. A bug that comes after the first visit throws in a replay."""
+    bug = random.Random(f"{case} {place}")
+    if bug.random() < world_of(case).get("bugRate", 0):
+        visits[case, place] += 1
+        first = bug.choice([1, 1, 2, 3])
+        if first <= visits[case, place] < first + bug.choice([1, 1, 1, 2]):
+            record(case, f"> bug {place}")
+            raise KeyError(place)
 
 
 def service(name, longest_time):
@@ -84,8 +96,10 @@ def run_steps(ctx, data):
     for steps in data["stages"]:
         # Unlike `when_all`, this fails while other steps still run.
         pending = [begin(step) for step in steps]
+        reach(data["case"], f"begun {steps[0]['name']}")
         while pending:
             first = yield task.when_any(pending)
+            reach(data["case"], f"after {steps[0]['name']}")
             pending.remove(first)
             if first.is_failed and "fee" in data:
                 ctx.call_activity("fee", input={"key": new_key(data)})
@@ -113,7 +127,13 @@ def undo_order(ctx, end):
     """A bad deploy fails the handler before its first step."""
     if not ctx.is_replaying and "handler" in world_of(end["input"]["case"])["broken"]:
         raise RuntimeError("a bad deploy")
-    yield from manual["undo_order"](ctx, end)
+
+    def call_activity(name, input):
+        reach(end["input"]["case"], f"{name} {input.split()[3]}")
+        return ctx.call_activity(name, input=input)
+
+    reach(end["input"]["case"], f"handler of {end['name']}")
+    yield from manual["undo_order"](SimpleNamespace(call_activity=call_activity), end)
 
 
 def booking(ctx, data):
@@ -154,9 +174,11 @@ def run_part(ctx, part):
     ctx.set_custom_status(run)
     for steps in part["stages"]:
         pending, failed = {begin(step): step for step in steps}, {}
+        reach(case, f"begun {steps[0]['name']}")
         while pending and not (failed and part["join"] == "first"):
             first = yield task.when_any(list(pending))
             step = pending.pop(first)
+            reach(case, f"after {step['name']}")
             if not first.is_failed:
                 keys += first.get_result() or []
             elif not step.get("isOptional"):

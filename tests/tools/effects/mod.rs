@@ -3,8 +3,10 @@
 //!
 //! The tests `ledger_of_races` and `ledger_with_hidden_ends` run programs that give steps up, and `race_oracle.py` judges those.
 //!
+//! The tests `holds_*` have bugs that are held and fixed, terminations that are taken back, and kept generations.
+//!
 //! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
-//! tests of cancels and of the ledger also kill nodes.
+//! tests of cancels, of the ledger and of subscriptions also kill nodes.
 
 use std::ops::Range;
 use std::path::Path;
@@ -21,9 +23,10 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const TIME_BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
-const KINDS_WITH_KILLS: [&str; 4] = ["cancels", "ledger", "races", "hidden-ends"];
+const KINDS_WITH_KILLS: [&str; 6] =
+    ["cancels", "ledger", "races", "hidden-ends", "held-ledger", "subscriptions"];
 
-/// `kind` is `repairs`, `cancels`, `ledger` or `scenes`.
+/// `run.py` lists the values of `kind`.
 async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
     let mut command = Command::new("python3");
     command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
@@ -40,16 +43,20 @@ async fn run_races(kind: &str, default_seeds: Range<u32>) {
     }
 }
 
+fn seeds(default_seeds: Range<u32>) -> Range<u32> {
+    std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
+        let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    })
+}
+
 async fn run_script(
     mut command: Command,
     kind: &str,
     default_seeds: Range<u32>,
     worker: Option<Command>,
 ) {
-    let seeds = std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
-        let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
+    let seeds = seeds(default_seeds);
     let mut cluster = None;
     let server;
     let nodes = if std::env::var("EFFECT_NODES").is_ok_and(|count| count == "3") {
@@ -145,4 +152,45 @@ async fn ledger_with_hidden_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn scenes() {
     run_with_sdk("scenes", Sdk::python(), "ledger_worker.py", 0..5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_in_python_programs() {
+    run_with_sdk("held-repairs", Sdk::python(), "worker.py", 0..24).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_in_javascript_programs() {
+    run_with_sdk("held-repairs", Sdk::javascript(), "worker.mjs", 24..48).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_in_ledger() {
+    run_with_sdk("held-ledger", Sdk::python(), "ledger_worker.py", 0..40).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holds_in_subscriptions() {
+    run_with_sdk("subscriptions", Sdk::python(), "subscription_worker.py", 0..8).await;
+}
+
+/// This script starts its own servers.
+#[test]
+fn holds_across_restores() {
+    if skipped() {
+        return;
+    }
+    let sdk = Sdk::python();
+    sdk.install();
+    let worker = sdk.command("../../effects/subscription_worker.py");
+    let seeds = seeds(0..16);
+    let mut command = Command::new("python3");
+    command.arg(Path::new(ROOT).join("tests/tools/effects/restores.py"));
+    command.arg(harness::binary()).arg(format!("{seeds:?}"));
+    command.arg("--").arg(worker.get_program()).args(worker.get_args());
+    command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
+
+    let output = output_time(PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100), &mut command).unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

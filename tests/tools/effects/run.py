@@ -1,8 +1,9 @@
 """Runs random programs with a real worker, and checks their side effects.
 
-    run.py (repairs|cancels|ledger|families|scenes)[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
+    run.py KIND[-with-kills] FIRST..END GRPC,HTTP [GRPC,HTTP]… -- WORKER COMMAND
 
-Each seed from FIRST up to END is one case. In the ledger, an even seed also has a family, and `families` runs only those.
+`KINDS` lists the kinds. Each seed from FIRST up to END is one case.
+In the ledger, an even seed also has a family, and `families` runs only those.
 The worker gets a folder, and then pairs of an endpoint and a task hub.
 In each third case, the server retries activities. This needs a worker that gives each call a key, and says so in its first line.
 EFFECT_CASES_AT_ONCE sets how many cases run at the same time.
@@ -21,16 +22,28 @@ from concurrent.futures import ThreadPoolExecutor
 from cancels import CancelCase
 from case import Case
 from checker import Violation
+from holds import HeldCase, HeldFamilyCase, HeldLedgerCase, HeldRepairCase
 from hub import Hub, HubWithKills
 from ledger import LedgerCase
 from ledger_family import FamilyCase, never_seen
 from ledger_repairs import RepairCase
 from scenes import Scene
+from subscriptions import SubscriptionCase, never_seen_in_subscriptions
 
 # Each case has a task hub of its own, because it changes settings and limits.
 CASES_AT_ONCE = int(os.environ.get("EFFECT_CASES_AT_ONCE", "8"))
 # The seeds take turns among the classes of a kind.
-KINDS = {"repairs": [Case], "cancels": [CancelCase], "ledger": [LedgerCase, RepairCase], "families": [], "scenes": [Scene]}
+KINDS = {
+    "repairs": [Case],
+    "cancels": [CancelCase],
+    "ledger": [LedgerCase, RepairCase],
+    "families": [],
+    "scenes": [Scene],
+    "held-repairs": [HeldCase],
+    "held-ledger": [HeldLedgerCase, HeldRepairCase],
+    "subscriptions": [SubscriptionCase],
+}
+FAMILIES = {"ledger": FamilyCase, "families": FamilyCase, "held-ledger": HeldFamilyCase}
 
 
 def copy_lines(output, folder):
@@ -46,8 +59,7 @@ def main():
     kind, with_kills, _ = sys.argv[1].partition("-with-kills")
     classes, new_hub = KINDS[kind], HubWithKills if with_kills else Hub
     seeds = range(*map(int, sys.argv[2].split("..")))
-    has_families = kind in ("ledger", "families")
-    families = [(seed, FamilyCase) for seed in seeds if has_families and seed % 2 == 0]
+    families = [(seed, FAMILIES[kind]) for seed in seeds if kind in FAMILIES and seed % 2 == 0]
     cases = sorted([(seed, classes[seed % len(classes)]) for seed in seeds if classes] + families, key=lambda it: it[0])
     nodes = [it.split(",") for it in sys.argv[3:separator]]
     hubs, arguments = queue.Queue(), []
@@ -86,8 +98,9 @@ def main():
             finally:
                 worker.kill()
     print(f"{passed} of {len(cases)} programs have passed. Actions: {dict(actions.most_common())}")
-    if missing := never_seen(actions, len(families)):
-        print(f"NO FAMILY HAS SHOWN: {missing}")
+    missing = never_seen_in_subscriptions(actions, len(cases)) if kind == "subscriptions" else never_seen(actions, len(families))
+    if missing:
+        print(f"NO PROGRAM HAS SHOWN: {missing}")
     return passed == len(cases) and not missing
 
 
