@@ -6,6 +6,7 @@
 mod browser;
 mod ended_payment;
 mod http_page;
+mod hub_files;
 mod random;
 
 use std::process::Command;
