@@ -9,6 +9,7 @@ mod deploy;
 mod deploys;
 mod effects;
 mod examples;
+mod holds;
 mod manual;
 mod repairs;
 mod scheduling;
