@@ -3,12 +3,12 @@ module durahub/durahubtest
 go 1.21
 
 require (
+	github.com/cenkalti/backoff/v4 v4.1.3
 	github.com/microsoft/durabletask-go v0.6.0
 	google.golang.org/grpc v1.56.3
 )
 
 require (
-	github.com/cenkalti/backoff/v4 v4.1.3 // indirect
 	github.com/go-logr/logr v1.2.4 // indirect
 	github.com/go-logr/stdr v1.2.2 // indirect
 	github.com/golang/protobuf v1.5.3 // indirect

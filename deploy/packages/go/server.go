@@ -2,6 +2,8 @@
 // task hub. The program is the one in the variable DURAHUB_PROGRAM, or else durahub in PATH.
 //
 // An error stops the test, so call the methods from the test's own goroutine.
+//
+// A wait for an instance that hold_on holds returns the error at once, unless the setting fail_waits_on_hold is false.
 package durahubtest
 
 import (
@@ -14,10 +16,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cenkalti/backoff/v4"
 	"github.com/microsoft/durabletask-go/client"
 	"github.com/microsoft/durabletask-go/task"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 )
 
 // TimeSkipping says when the clock of a server moves to the next timer by itself.
@@ -62,6 +67,10 @@ func (o Options) flags() (flags []string) {
 	}
 	for name, value := range o.Settings {
 		settings[strings.NewReplacer("_", "-", ".", "-").Replace(name)] = value
+	}
+	if _, isSet := settings["fail-waits-on-hold"]; !isSet {
+		// Only an ephemeral server accepts this setting.
+		settings["fail-waits-on-hold"] = settings["ephemeral"]
 	}
 	for name, value := range settings {
 		flags = append(flags, "--"+name+"="+value)
@@ -143,6 +152,7 @@ func (s *Server) Connection() *grpc.ClientConn {
 	s.t.Helper()
 	connection, err := grpc.Dial(strings.TrimPrefix(s.Endpoint, "http://"),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithUnaryInterceptor(endWaitsOnHold),
 		grpc.WithPerRPCCredentials(taskHubHeader(s.TaskHub)))
 	if err != nil {
 		s.t.Fatal(err)
@@ -211,6 +221,17 @@ func (s *Server) runForJSON(answer any, arguments ...string) {
 	if err := json.Unmarshal([]byte(s.Run(append(arguments, "--output=json")...)), answer); err != nil {
 		s.t.Fatalf("%v; use the same version of the program and of this package", err)
 	}
+}
+
+// endWaitsOnHold lets a wait for a held instance return its error. The SDK retries each failed wait, unless the error is permanent.
+func endWaitsOnHold(
+	ctx context.Context, method string, request, reply any, connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, request, reply, connection, options...)
+	if strings.Contains(method, "/WaitForInstance") && status.Code(err) == codes.FailedPrecondition {
+		return backoff.Permanent(err)
+	}
+	return err
 }
 
 // taskHubHeader adds the task hub to each call, because the SDK has no option for it.

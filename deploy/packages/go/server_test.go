@@ -130,6 +130,45 @@ func awaitEndlessRetries(t *testing.T) {
 	}
 }
 
+type MissingRate struct{ plan string }
+
+func (e *MissingRate) Error() string { return "no rate for " + e.plan }
+
+func startHeldInstance(t *testing.T, settings map[string]string) *Server {
+	server := Start(t, Options{Apply: save(t, `hold_on = ["MissingRate"]`), Settings: settings})
+	tasks := task.NewTaskRegistry()
+	bill := func(*task.OrchestrationContext) (any, error) { return nil, &MissingRate{"gold"} }
+	if err := tasks.AddOrchestratorN("bill", bill); err != nil {
+		t.Fatal(err)
+	}
+	server.Worker(tasks)
+	server.Run("instance", "start", "bill", "--id=b")
+	return server
+}
+
+func TestAWaitForAHeldInstanceReturnsItsError(t *testing.T) {
+	t.Parallel()
+	client := startHeldInstance(t, nil).Client()
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	_, startError := client.WaitForOrchestrationStart(ctx, "b")
+	_, endError := client.WaitForOrchestrationCompletion(ctx, "b")
+	for _, err := range []error{startError, endError} {
+		expect(t, fmt.Sprint(err), "MissingRate")
+		expect(t, fmt.Sprint(err), "no rate for gold")
+	}
+}
+
+func TestASettingLetsAWaitOutlastAHold(t *testing.T) {
+	t.Parallel()
+	server := startHeldInstance(t, map[string]string{"fail_waits_on_hold": "false"})
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if _, err := server.Client().WaitForOrchestrationCompletion(ctx, "b"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Fatalf("the wait has ended with %v", err)
+	}
+}
+
 // TestMistake fails on purpose, in a process of its own.
 func TestMistake(t *testing.T) {
 	switch os.Getenv("MISTAKE") {

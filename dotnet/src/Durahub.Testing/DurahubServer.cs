@@ -7,6 +7,9 @@ namespace Durahub.Testing;
 /// A server for one test: in memory, on free ports, with its own clock and an empty task hub. It ends when it is disposed,
 /// or when this process ends. <c>DURAHUB_*</c> variables have no effect on it.
 /// </summary>
+/// <remarks>
+/// A wait for an instance that <c>hold_on</c> holds fails at once, unless the setting <c>fail_waits_on_hold</c> is false.
+/// </remarks>
 public sealed class DurahubServer : IAsyncDisposable
 {
     private const int StartSeconds = 30;

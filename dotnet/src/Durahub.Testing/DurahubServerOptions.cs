@@ -44,6 +44,8 @@ public sealed class DurahubServerOptions
             flags[name.Replace('_', '-').Replace('.', '-')] = value;
         }
 
+        // Only an ephemeral server accepts this setting.
+        flags.TryAdd("fail-waits-on-hold", flags["ephemeral"]);
         return flags.Select(flag => $"--{flag.Key}={flag.Value}");
     }
 }

@@ -1,3 +1,4 @@
+using DurableTask.Core;
 using Durahub.DurableTask;
 using Durahub.Testing;
 using Durahub.Tests.Dtfx;
@@ -59,6 +60,23 @@ public sealed class TestKitTests
         Assert.Equal(OrchestrationRuntimeStatus.Running, (await app.Client.GetStatusAsync("a")).RuntimeStatus);
         await server.AdvanceAsync(TimeSpan.FromDays(1));
         await app.UntilAsync("a", OrchestrationRuntimeStatus.Completed);
+    }
+
+    [Fact]
+    public async Task A_wait_for_a_held_instance_throws_its_error_unless_a_setting_is_off()
+    {
+        static async Task<OrchestrationState> WaitForBugAsync(DurahubServerOptions options, TimeSpan timeout)
+        {
+            await using DurahubServer server = await StartAsync(options);
+            await server.RunAsync("hub", "set", server.TaskHub, "--hold-on=bugs");
+            await using DtfxApp app = await new DtfxApp(DurahubOptions.FromConnectionString(server.ConnectionString)).StartAsync();
+            app.Orchestration("Price", _ => Task.FromResult(new Dictionary<string, int>()["gold"]));
+            return await app.Client.WaitForOrchestrationAsync(await app.BeginAsync("Price"), timeout);
+        }
+
+        Exception error = await Assert.ThrowsAsync<InvalidOperationException>(() => WaitForBugAsync(new(), Wait.Limit));
+        Assert.Matches("KeyNotFoundException.*'gold'", error.Message);
+        Assert.Null(await WaitForBugAsync(new() { Settings = { ["fail_waits_on_hold"] = "false" } }, TimeSpan.FromSeconds(1)));
     }
 
     [Fact]

@@ -71,6 +71,8 @@ interface Run {
 /**
  * A server in memory on free ports, with its own clock and an empty task hub. Call `start` before each test
  * and `stop` after it. `DURAHUB_*` variables have no effect on this server.
+ *
+ * A wait for an instance that `hold_on` holds fails at once, unless the setting `fail_waits_on_hold` is false.
  */
 export class Server implements AsyncDisposable {
   private readonly settings: Record<string, Setting>;
@@ -84,6 +86,8 @@ export class Server implements AsyncDisposable {
     }
     const clock: Record<string, Setting> = skipTime === "whileWaiting" ? { skip_time_while_waiting: true } : { skip_time: skipTime };
     this.settings = { ...DEFAULTS, ...clock, ...settings };
+    // Only an ephemeral server accepts this setting.
+    this.settings["fail_waits_on_hold"] ??= this.settings["ephemeral"] ?? true;
     if (pauseSchedules) this.settings["apply_pause_schedules"] = true;
   }
 

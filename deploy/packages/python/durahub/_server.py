@@ -53,6 +53,8 @@ class Server:
     only while a client waits for the end of an orchestration. With `pause_schedules`, the schedules of the file in the
     setting `apply` begin paused. `settings` has the keys of the configuration file, such as
     `{"max_payload_bytes": "4MiB"}`. `DURAHUB_*` variables have no effect on this server.
+
+    A wait for an instance that `hold_on` holds fails at once, unless the setting `fail_waits_on_hold` is false.
     """
 
     def __init__(
@@ -66,6 +68,8 @@ class Server:
         if skip_time == "while_waiting":
             clock = {"skip_time_while_waiting": True}
         self._settings = {**_DEFAULTS, **clock, **(settings or {})}
+        # Only an ephemeral server accepts this setting.
+        self._settings.setdefault("fail_waits_on_hold", self._settings["ephemeral"])
         if pause_schedules:
             self._settings["apply_pause_schedules"] = True
         self._cleanup = contextlib.ExitStack()

@@ -131,8 +131,8 @@ def check_dotnet(packages, folder):
     run("dotnet", "build", "--disable-build-servers", "--output", "bin", folder=project, **variables)
 
     test = ("dotnet", "test", project / "bin/Shop.Tests.dll", "--filter")
-    printed = run(*test, "TrialTests|RetryTests", folder=project, no_proxy="127.0.0.1", DURAHUB_PARTITIONS="wrong")
-    assert re.search(r"Passed: +2,", printed), printed
+    printed = run(*test, "TrialTests|RetryTests|HoldTests", folder=project, no_proxy="127.0.0.1", DURAHUB_PARTITIONS="wrong")
+    assert re.search(r"Passed: +3,", printed), printed
     print(printed.strip().splitlines()[-1])
 
     one(project, f"bin/runtimes/*/native/{PROGRAM}").chmod(0o644)

@@ -141,6 +141,29 @@ test("endless retries skip their pauses, and the report names the error", async 
   expect(warn.mock.calls.join()).toMatch(/Activity pay has failed \d+ times .*\(RangeError\).*Last error: the bank is down/);
 });
 
+test("a wait for a held instance throws its error, unless a setting is off", async () => {
+  const warn = vi.spyOn(globalThis.console, "warn").mockImplementation(() => {});
+  onTestFinished(() => warn.mockRestore());
+  writeFileSync("holds.toml", "hold_on = ['bugs']");
+  async function* bill(ctx, customer) {
+    yield ctx.callActivity("charge", customer.plan.price);
+  }
+  async function billWith(settings) {
+    const server = await started({ settings: { apply: "holds.toml", ...settings } });
+    await server.worker({ orchestrators: [bill] });
+    const client = server.client();
+    await client.scheduleNewOrchestration(bill, {}, "ann");
+    return client;
+  }
+
+  const client = await billWith({});
+  const held = { code: 9, message: expect.stringMatching(/TypeError.*reading 'price'/) };
+  await expect(client.waitForOrchestrationStart("ann")).rejects.toMatchObject(held);
+  await expect(client.waitForOrchestrationCompletion("ann")).rejects.toMatchObject(held);
+  const patient = await billWith({ fail_waits_on_hold: false });
+  await expect(patient.waitForOrchestrationCompletion("ann", true, 1)).rejects.toThrow("Timed out");
+});
+
 test("mistakes are explained", async () => {
   expect(() => new Server({ skip_time: true })).toThrow("skipTime");
   expect(() => new Server().client()).toThrow("not running");

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
+import grpc
 import pytest
 from durabletask import task
 from durabletask.azuremanaged.client import DurableTaskSchedulerClient
@@ -127,6 +128,40 @@ def test_advance_warns_if_work_still_runs(durahub):
             durahub.advance("2d")
     finally:
         may_end.set()
+
+
+def family(ctx, plan):
+    return (yield ctx.call_sub_orchestrator("price", input=plan))
+
+
+def start_pricing(server, prices):
+    server.run("hub", "set", server.task_hub, "--hold-on=bugs")
+    server.worker(orchestrators={"family": family, "price": lambda ctx, plan: prices[plan]})
+    return server.client()
+
+
+@pytest.mark.durahub(skip_time="while_waiting")
+@pytest.mark.parametrize("orchestrator", ["price", "family"])
+def test_a_wait_fails_while_the_instance_or_its_child_is_held(durahub, orchestrator):
+    prices = {}
+    client = start_pricing(durahub, prices)
+    instance = client.schedule_new_orchestration(orchestrator, input="gold")
+    with pytest.raises(grpc.RpcError, match="(?s)KeyError.*'gold'.*test_plugin.py") as error:
+        client.wait_for_orchestration_completion(instance, timeout=30)
+    assert error.value.code() == grpc.StatusCode.FAILED_PRECONDITION
+
+    prices["gold"] = 30
+    assert client.wait_for_orchestration_completion(instance, timeout=30).get_output() == 30
+
+
+@pytest.mark.parametrize("setting", ["fail_waits_on_hold", "ephemeral"])
+def test_a_wait_outlasts_a_hold_if_a_setting_is_off(setting, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with Server(settings={setting: False}) as server:
+        client = start_pricing(server, {})
+        instance = client.schedule_new_orchestration("price", input="gold")
+        with pytest.raises(TimeoutError):
+            client.wait_for_orchestration_completion(instance, timeout=1)
 
 
 def test_variables_for_another_server_have_no_effect(monkeypatch):

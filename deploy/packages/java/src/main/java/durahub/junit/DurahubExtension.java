@@ -34,6 +34,8 @@ import org.junit.jupiter.api.extension.ExtensionContext;
  *
  * <p>The program is the one in the variable {@code DURAHUB_PROGRAM}, or else {@code durahub} in PATH. After a failed test, the
  * extension prints the instances and the log of the server. The server ends with the test, even if the JVM is killed.
+ *
+ * <p>A wait for an instance that {@code hold_on} holds fails at once, unless the setting {@code fail_waits_on_hold} is false.
  */
 public final class DurahubExtension implements BeforeEachCallback, AfterEachCallback {
     private final Map<String, String> settings = new HashMap<>(Map.of(
@@ -97,8 +99,11 @@ public final class DurahubExtension implements BeforeEachCallback, AfterEachCall
         if (server != null) {
             throw new DurahubException("the server is already running; parallel tests need a field that is not static");
         }
+        var flags = new HashMap<>(settings);
+        // Only an ephemeral server accepts this setting.
+        flags.putIfAbsent("fail-waits-on-hold", settings.get("ephemeral"));
         var arguments = new ArrayList<>(List.of("serve"));
-        settings.forEach((name, value) -> arguments.add("--" + name + "=" + value));
+        flags.forEach((name, value) -> arguments.add("--" + name + "=" + value));
         var started = new Program(arguments, Map.of());
         started.awaitReady();
         cleanup.push(started::kill);

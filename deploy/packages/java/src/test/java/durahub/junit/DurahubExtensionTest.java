@@ -12,6 +12,7 @@ import com.microsoft.durabletask.TaskActivityFactory;
 import com.microsoft.durabletask.TaskOrchestration;
 import com.microsoft.durabletask.TaskOrchestrationContext;
 import com.microsoft.durabletask.TaskOrchestrationFactory;
+import io.grpc.StatusRuntimeException;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.PrintStream;
@@ -167,6 +168,27 @@ class DurahubExtensionTest {
         assertThrows(TimeoutException.class, () -> client.waitForInstanceCompletion(id, Duration.ofSeconds(1), false));
         String report = durahub.report();
         assertTrue(report.contains("(IllegalStateException)") && report.contains("Last error: the bank is down"), report);
+    }
+
+    void startHeldInstance() {
+        durahub.start();
+        durahub.run("hub", "set", durahub.taskHub(), "--hold-on=bugs");
+        record Factory(String getName, TaskOrchestration create) implements TaskOrchestrationFactory {}
+        durahub.worker(new DurableTaskGrpcWorkerBuilder()
+            .addOrchestration(new Factory("share", ctx -> ctx.complete(100 / ctx.getInput(Integer.class)))));
+        durahub.client().scheduleNewOrchestrationInstance("share", 0, "s");
+    }
+
+    @Test
+    void aWaitForAHeldInstanceThrowsItsErrorUnlessASettingIsOff() {
+        startHeldInstance();
+        assertThrows(StatusRuntimeException.class, () -> durahub.client().waitForInstanceStart("s", PATIENCE));
+        assertFails("ArithmeticException: / by zero", () -> durahub.client().waitForInstanceCompletion("s", PATIENCE, false));
+
+        durahub.stop();
+        durahub.setting("fail_waits_on_hold", "false");
+        startHeldInstance();
+        assertThrows(TimeoutException.class, () -> durahub.client().waitForInstanceCompletion("s", Duration.ofSeconds(1), false));
     }
 
     static class Crashing {
