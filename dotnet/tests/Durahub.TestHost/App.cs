@@ -29,6 +29,9 @@ public static class App
     /// <summary>Whether this host runs a deploy whose code does not fit the old histories.</summary>
     public static bool IsChanged => Settings.GetValue("changed", false);
 
+    /// <summary>Whether this host runs the deploy that breaks some subscriptions.</summary>
+    public static bool HasBug => Settings.GetValue("hasBug", false);
+
     /// <summary>Several hosts count together in this folder. The file of a key has one byte for each attempt.</summary>
     private static DirectoryInfo? SharedAttempts => Settings["attempts"] is { } path ? Directory.CreateDirectory(path) : null;
 

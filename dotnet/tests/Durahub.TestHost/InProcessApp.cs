@@ -87,6 +87,9 @@ public static class InProcessApp
     public static Task Refund([OrchestrationTrigger] IDurableOrchestrationContext context) =>
         context.CallActivityAsync(nameof(Book), new Booking((string)context.GetInput<JObject>()["instanceId"]!, "refund"));
 
+    [FunctionName(nameof(Subscribe))]
+    public static Task<string[]> Subscribe([OrchestrationTrigger] IDurableOrchestrationContext context) => new InProcessSubscription(context).RunAsync();
+
     [FunctionName(nameof(Book))]
     public static Task<string> Book([ActivityTrigger] Booking booking) => App.Books.BookAsync(booking);
 
@@ -272,6 +275,18 @@ public static class InProcessApp
         {
             return new[] { error.GetType().Name, error.Message, error.InnerException?.GetType().Name };
         }
+    }
+
+    private sealed class InProcessSubscription(IDurableOrchestrationContext context)
+        : SubscriptionProgram(context.InstanceId, context.GetInput<Subscription>(), App.HasBug)
+    {
+        protected override Task<string> CallAsync(Booking booking) => context.CallActivityAsync<string>(nameof(Book), booking);
+
+        protected override Task<string> MessageAsync() => context.WaitForExternalEvent<string>("Message");
+
+        protected override Task TimerAsync(DateTime due, CancellationToken cancellation) => context.CreateTimer(due, cancellation);
+
+        protected override void ContinueAsNew(Subscription subscription) => context.ContinueAsNew(subscription, preserveUnprocessedEvents: true);
     }
 
     private sealed class InProcessOrder(IDurableOrchestrationContext context) : OrderProgram(context.InstanceId)

@@ -83,6 +83,11 @@ public static class IsolatedApp
         GrpcOrchestrationRunner.LoadAndRun<JsonNode, string>(
             request, (context, end) => context.CallActivityAsync<string?>(nameof(Book), new Booking((string)end!["instanceId"]!, "refund")), Services));
 
+    [FunctionName(nameof(Subscribe))]
+    public static Task<string> Subscribe([OrchestrationTrigger] string request) => LanguageWorker.RunAsync(() =>
+        GrpcOrchestrationRunner.LoadAndRun<Subscription, string[]>(
+            request, async (context, state) => await new PortableSubscription(context, state!, App.HasBug).RunAsync(), Services));
+
     [FunctionName(nameof(Book))]
     public static Task<string> Book([ActivityTrigger] string json) =>
         LanguageWorker.CallAsync(() => App.Books.BookAsync(JsonSerializer.Deserialize<Booking>(json, Json)!));

@@ -66,6 +66,9 @@ public sealed class DtfxApp : IAsyncDisposable
 
     public void Exactly(string name, Func<Flow, Task<object?>> body) => orchestrations.Makers[name] = () => new Flow(body);
 
+    /// <summary>Adds an orchestration on the base class without type arguments, which does not wrap errors.</summary>
+    public void Untyped(string name, Func<TaskOrchestration> create) => orchestrations.Makers[name] = create;
+
     public void Activity<TInput, TResult>(string name, Func<TInput, Task<TResult>> body) =>
         activities.Makers[name] = () => new Step<TInput, TResult>(body);
 

@@ -77,6 +77,9 @@ public sealed class LambdaApp : ITypeLocator, IAsyncDisposable
             {
                 case "throw":
                     throw new FormatException("refused");
+                case "length":
+                    entity.Return(entity.GetState<string>().Length);
+                    break;
                 case "too large":
                     entity.Return(new string('x', 2 << 20));
                     break;
