@@ -247,14 +247,14 @@ def test_instance_that_is_not_terminated_is_refused(hub, reset, status):
     if status != "running":
         hub.send("order", "approval", "ann")
     until(lambda: hub.status("order") == status)
-    assert_refused(hub, reset, "order", "terminated")
+    assert_refused(hub, reset, "order", "it is not terminated")
 
 
 def test_cancelled_instance_is_refused(hub, reset):
     pay(hub, "order")
     hub.run("instance cancel order")
     assert hub.end("order") == "terminated"
-    assert_refused(hub, reset, "order", "cancelled")
+    assert_refused(hub, reset, "order", "it was cancelled")
 
 
 @pytest.mark.parametrize("option", ["", "--undoes"])
@@ -265,7 +265,7 @@ def test_instance_whose_handler_has_begun_a_step_is_refused(hub, reset, option):
     handler = hub.handler_of("order")
     until(lambda: hub.status(handler) == "completed")
     assert hub.ledger.effects == ["charge order", "refund"]
-    assert_refused(hub, reset, "order", "handler")
+    assert_refused(hub, reset, "order", "has begun a step")
 
 
 def test_child_whose_parent_has_got_its_failure_is_refused(hub, reset):
@@ -282,4 +282,4 @@ def test_child_whose_parent_has_got_its_failure_is_refused(hub, reset):
     terminate(hub, "order")
     hub.await_step("shop", name="refund", state="completed")
     hub.send("order", "approval", "ann")
-    assert_refused(hub, reset, "order", "parent")
+    assert_refused(hub, reset, "order", "has got its failure")
