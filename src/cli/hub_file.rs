@@ -15,8 +15,7 @@ use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::values::parse_duration;
 use super::{confirm, json, output};
-use crate::api::hubs::hub_file::{Report, task_hub_in};
-use crate::api::hubs::requests::check_hub_name;
+use crate::api::hubs::hub_file::{Report, check_hub_name, task_hub_in};
 use crate::input::file;
 use crate::telemetry::logs;
 

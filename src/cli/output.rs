@@ -153,6 +153,7 @@ pub(crate) fn instances(instances: &[Instance]) -> String {
         (cause, None) => Some(cause),
     });
     add_column("RETRYING", |it| it.retried_step.clone());
+    add_column("HELD BY", |it| it.held_by.as_ref().map(failure_text));
     add_column("ERROR", |it| it.retried_failure.as_ref().or(it.failure.as_ref()).map(failure_text));
     if instances.iter().any(|it| it.server_retries.is_some()) {
         // An excerpt would lack the next attempt.
@@ -305,6 +306,9 @@ pub(crate) fn instance_json(instance: &Instance) -> Value {
     }
     if let Some(failure) = &instance.failure {
         json["failure"] = failure_json(failure);
+    }
+    if let Some(failure) = &instance.held_by {
+        json["hold"] = json!({ "failure": failure_json(failure) });
     }
     if let (Some(step), Some(failure)) = (&instance.retried_step, &instance.retried_failure) {
         json["retrying"] = json!({ "step": step, "failure": failure_json(failure) });

@@ -44,7 +44,7 @@ pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
     let now = output::time(Some(&output::nanos_to_timestamp(answer.now)));
     let warning = answer.has_left_work_running.then_some(
         "work was still running after two seconds, so the clock has moved on without it, and its later timers have not fired; \
-         wait for that work before you move the clock",
+         wait for that work before you move the clock; a held instance counts as such work",
     );
     warning.inspect(|warning| output::note(warning));
     match args.server.output {

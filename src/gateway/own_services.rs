@@ -316,6 +316,7 @@ fn step_request(message: &own::ControlStepRequest) -> Result<StepRequest, Status
         result: message.result.clone(),
         error: message.error.clone(),
         no_retry: message.no_retry,
+        revision: message.revision.clone(),
         ..StepRequest::of(StepAction::from_name(&message.action)?)
     })
 }

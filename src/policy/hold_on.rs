@@ -3,7 +3,11 @@
 //! A rule for all errors would do harm. An order that throws "too early" on purpose would be paid by a later try. So only listed
 //! types count.
 
+use bytes::Bytes;
+use durahub_proto::wire::TaskFailureDetails;
+
 use super::limit_options::{list, list_text};
+use crate::engine::repair::{comes_from_step, is_nondeterminism};
 use crate::engine::state::type_name;
 
 /// The entry that stands for [`BUG_TYPES`].
@@ -19,7 +23,7 @@ const BUG_TYPES: &[&str] = &[
     "ReferenceError", "SyntaxError",
     // Java
     "ArithmeticException", "ArrayIndexOutOfBoundsException", "ClassCastException", "DataConverterException",
-    "IndexOutOfBoundsException", "NullPointerException",
+    "IndexOutOfBoundsException", "NullPointerException", "StringIndexOutOfBoundsException",
     // .NET
     "DivideByZeroException", "IndexOutOfRangeException", "InvalidCastException", "JsonException", "JsonReaderException",
     "JsonSerializationException", "KeyNotFoundException", "MissingMethodException", "NullReferenceException",
@@ -50,6 +54,16 @@ impl HoldOn<'_> {
             true => BUG_TYPES.iter().copied().any(is_meant),
             false => is_meant(entry),
         })
+    }
+
+    /// Whether a turn is held that has played these events and ends with this error.
+    pub(crate) fn holds<'a>(
+        self,
+        error: &TaskFailureDetails,
+        events: impl IntoIterator<Item = &'a Bytes>,
+    ) -> bool {
+        is_nondeterminism(error)
+            || (self.lists(&error.error_type) && !comes_from_step(error, events))
     }
 }
 
@@ -89,6 +103,13 @@ mod tests {
             assert!(!lists(other), "{other}");
         }
         assert!(!HoldOn("").lists(""));
+    }
+
+    #[test]
+    fn the_manual_lists_each_type() {
+        let manual = include_str!("../../docs/holds.md");
+        let is_missing = |name: &&&str| !manual.contains(&format!("`{name}`"));
+        assert_eq!(BUG_TYPES.iter().find(is_missing), None);
     }
 
     #[test]

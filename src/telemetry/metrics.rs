@@ -72,7 +72,7 @@ table! {
     INSTANCES_REMOVED = "durahub_instances_removed_total", Counter, ["hub"],
         "Ended instances that retention removed from partitions that this node leads.";
     RUNS = "durahub_runs_total", Counter, ["hub", "kind", "name"],
-        "Attempts of activities, orchestrations, and operations of entities that have ended in partitions that this node leads.";
+        "Attempts of activities, orchestrations, and operations of entities that have ended in partitions that this node leads. A continue-as-new counts too.";
     RUNS_FAILED = "durahub_runs_failed_total", Counter, ["hub", "kind", "name"],
         "Runs that have failed, also if a retry follows. A cancel and a termination are no failures.";
     RUN_SECONDS = "durahub_run_duration_seconds", Histogram, ["hub", "kind", "name"],

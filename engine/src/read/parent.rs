@@ -43,11 +43,12 @@ impl ParentAnswer {
         self.can_go_on() && (status == Failed || (status == Completed && !self.has_result))
     }
 
-    /// Whether the parent has got the failure of a child that has stopped, or will get it.
+    /// Whether the parent may have got the failure of a child that has stopped, or will get it.
+    ///
+    /// A parent that has continued as new, has started again or was purged cannot tell. It may well have compensated for the child.
     #[doc(hidden)]
-    pub fn gets_failure(self) -> bool {
-        self.has_result
-            || (self.status.is_some() && self.status() != OrchestrationStatus::Completed)
+    pub fn may_get_failure(self) -> bool {
+        self.has_result || self.status != Some(OrchestrationStatus::Completed.into())
     }
 
     /// Whether the parent is unfinished or has failed, and its current generation has the child.

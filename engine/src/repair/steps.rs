@@ -9,7 +9,7 @@ use durahub_proto::wire::{self, HistoryEvent};
 use prost::Message as _;
 
 use super::{Pairing, Retry, StepChange, StepKind, StepOutline, find_retries, waiting_retries};
-use crate::event::{EventExtension, NO_ID, SenderExtension, history};
+use crate::event::{EarlyEnd, EventExtension, NO_ID, SenderExtension, history};
 use crate::read;
 use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord};
 use crate::time::nanos;
@@ -121,6 +121,12 @@ impl History {
     /// The field [`EventExtension::attempts`] of a step's result.
     pub(crate) fn attempts(&self, step: &Step) -> u32 {
         step.last.map_or(0, |last| extension(&self.encoded[last]).attempts)
+    }
+
+    /// Whether a step has failed only because a termination has ended the server's retries.
+    pub(crate) fn is_cut_short(&self, step: &Step) -> bool {
+        let early_end = step.last.map(|last| extension(&self.encoded[last]).early_end);
+        early_end == Some(EarlyEnd::Termination.into())
     }
 
     /// Whether a failed step may have had its effect.

@@ -27,14 +27,16 @@ pub(super) fn rewrite(
     let start = Rewrite { end, is_to_end: true, ..Default::default() };
     let mut rewrite = forget_from(history, record, target, start, options)?;
 
+    // A failure that only the termination has caused is no result.
     for (number, step) in history.steps[..target].iter().enumerate() {
+        let failure = history.failure(step).flatten();
         let is_terminated =
-            history.failure(step).flatten().is_some_and(|it| it.error_type == TERMINATED);
-        if let Some(failure) = step.last.filter(|last| *last >= end && is_terminated)
-            && step.child.is_some()
+            step.child.is_some() && failure.is_some_and(|it| it.error_type == TERMINATED);
+        if let Some(last) = step.last.filter(|last| *last >= end)
+            && (is_terminated || history.is_cut_short(step))
         {
-            rewrite.inbox.retain(|event| *event != failure);
-            rewrite.children.push((number, ChildNeed::AnyResult));
+            rewrite.inbox.retain(|event| *event != last);
+            rewrite.continue_open(number, step, ChildNeed::AnyResult);
         }
     }
     for (_, need) in rewrite.children.iter_mut().filter(|(_, it)| *it == ChildNeed::AnyResult) {

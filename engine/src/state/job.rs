@@ -374,7 +374,7 @@ pub enum SkipReason {
     /// The handler of the orchestration has begun a step.
     #[doc(hidden)]
     HandlerHasBegun = 38,
-    /// The parent of this terminated child has got its failure, or will get it.
+    /// The parent of this terminated child may have got its failure, or will get it.
     #[doc(hidden)]
     ParentHasFailure = 39,
     /// A terminated child was purged, so it could only start from its beginning.

@@ -61,7 +61,7 @@ impl From<ListRow> for wire::OrchestrationState {
 
 impl From<ListRow> for own::Instance {
     fn from(row: ListRow) -> Self {
-        let ListNotes { cause, reason, retry } = *row.notes.unwrap_or_default();
+        let ListNotes { cause, reason, retry, hold } = *row.notes.unwrap_or_default();
         let server_retries = retry.as_ref().and_then(ServerRetries::of_step).map(Into::into);
         let (retried_step, retried_failure) = retry.map(|it| (it.name, it.failure.into())).unzip();
         own::Instance {
@@ -69,6 +69,7 @@ impl From<ListRow> for own::Instance {
             end_reason: reason,
             retried_step,
             retried_failure,
+            held_by: hold.map(|it| it.failure.into()),
             server_retries,
             ..row.state.into()
         }

@@ -113,7 +113,7 @@ pub(crate) struct Instance {
     /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
-    /// Missing in a list, and for an orchestration that is not held.
+    /// Missing for an orchestration that is not held. In a list, it has no stack trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hold: Option<Box<Hold>>,
     /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancel counts from its request on.
@@ -388,6 +388,7 @@ impl HubView {
             end_cause: notes.cause,
             end_reason: self.visible(notes.reason),
             retrying: retrying.map(Box::new),
+            hold: notes.hold.map(|it| Box::new(Hold::of(it, self.shows_payloads))),
             ..self.instance_of(row.state)
         }
     }

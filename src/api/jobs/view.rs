@@ -512,7 +512,9 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
             "The instance, or a descendant, was undone, and can only start over."
         }
         SkipReason::UnsafeDescendant => "A descendant cannot continue safely.",
-        SkipReason::NotTerminated => "The instance is not terminated.",
+        SkipReason::NotTerminated => {
+            "The instance is not terminated, or has continued with its parent."
+        }
         SkipReason::Cancelled => "The instance, or a descendant, was cancelled.",
         SkipReason::HandlerHasBegun => {
             "The handler of the instance, or of a descendant, has begun a step."

@@ -103,8 +103,9 @@ pub(crate) fn refusal(
             instance_command("get", instance, &format!("--task-hub {hub}"))
         ),
         SkipReason::ParentHasFailure => format!(
-            "its parent {instance} has got its failure, and would not get its result; if the parent was terminated too, its reset \
-             continues both; see: {}",
+            "its parent {instance} has got its failure, or no longer knows this child, and would not get its result; if the parent \
+             was terminated too, its reset continues both; otherwise, unless the parent has compensated, reset this child to its \
+             step Termination, and then repair a failed parent; see: {}",
             instance_command("reset", instance, &format!("--to-end --dry-run --task-hub {hub}"))
         ),
         SkipReason::ChildPurged => format!(

@@ -138,7 +138,7 @@ impl Api {
         if checked.options.to_end
             && checked.preview.refusal.is_none()
             && let Some(parent) = &checked.parent
-            && self.ask_parent(hub, instance, parent).await?.gets_failure()
+            && self.ask_parent(hub, instance, parent).await?.may_get_failure()
         {
             let (instance, reason) = (parent.instance.clone(), SkipReason::ParentHasFailure);
             checked.preview.refusal = Some(PreviewRefusal { instance, reason, steps: Vec::new() });

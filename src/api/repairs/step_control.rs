@@ -82,6 +82,9 @@ pub(crate) struct StepRequest {
     pub(crate) no_retry: bool,
     /// The request fails if the instance has another execution, in which the number may mean another step.
     pub(crate) execution_id: Option<String>,
+    /// For `drop`: the `revision` of the preview. A drop gives its number to the next event. With this field, a repeated request fails
+    /// instead of dropping that one too.
+    pub(crate) revision: Option<String>,
     /// Changes nothing, and returns a preview.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
@@ -96,6 +99,7 @@ impl StepRequest {
             error: None,
             no_retry: false,
             execution_id: None,
+            revision: None,
             dry_run: false,
         }
     }
@@ -111,6 +115,10 @@ struct CheckedStep {
     unawaited: Option<TaskId>,
     /// For a queued event: the field of the command.
     event_hash: u64,
+}
+
+fn revision_of(event_hash: u64) -> String {
+    format!("{event_hash:x}")
 }
 
 pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
@@ -213,7 +221,8 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<CheckedStep, Status> {
-        let StepRequest { action, ref result, ref error, ref execution_id, .. } = *request;
+        let StepRequest { action, ref result, ref error, ref execution_id, ref revision, .. } =
+            *request;
         let invalid = match (result, error) {
             (Some(_), _) if action != StepAction::Complete => {
                 "result: only the action complete has a result"
@@ -223,6 +232,9 @@ impl HubView {
             }
             (_, Some(error)) if error.len() > ERROR_BYTES => {
                 "error: has more than 4096 bytes; write less"
+            }
+            _ if revision.is_some() && action != StepAction::Drop => {
+                "revision: only the action drop has a revision"
             }
             _ => "",
         };
@@ -238,6 +250,11 @@ impl HubView {
         }
         if action == StepAction::Drop {
             let QueuedEvent { number, hash, .. } = self.find_queued_event(&run, step).await?;
+            if revision.as_ref().is_some_and(|it| *it != revision_of(hash)) {
+                return Err(ErrorReason::ChangedMeanwhile.error(format!(
+                    "step {number} of {id} is another event than in the preview, which may be dropped already; list its steps"
+                )));
+            }
             return Ok(CheckedStep {
                 run,
                 number,
@@ -274,7 +291,7 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<RepairPreview, Status> {
-        let CheckedStep { run, number, retry_note, unawaited, .. } =
+        let CheckedStep { run, number, retry_note, unawaited, event_hash } =
             self.check_step(id, step, request).await?;
         let mut preview = RepairPreview::default();
         if run.status == InstanceStatus::Failed && unawaited.is_none() {
@@ -291,6 +308,7 @@ impl HubView {
         } else if let Some(note) = retry_note {
             preview.warnings.push(note);
         } else if request.action == StepAction::Drop {
+            preview.revision = revision_of(event_hash);
             preview.warnings.push(
                 "the event and its data are deleted for good, and its sender is not told"
                     .to_owned(),

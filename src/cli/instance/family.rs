@@ -159,7 +159,13 @@ fn explain_idle(preview: &RepairReport, is_idempotent: bool) -> Result<(), Failu
         );
         return Failure::new(Reason::Unchanged, text).unless(is_idempotent);
     }
-    let advice = if preview.has(Treatment::IsUndone) { "; add --start-over" } else { "" };
+    let advice = if preview.has(Treatment::IsUndone) {
+        "; add --start-over"
+    } else if preview.has(Treatment::Stays) {
+        "; after a termination by mistake, use `durahub instance reset --to-end`"
+    } else {
+        ""
+    };
     let text = format!("nothing has changed: {}{advice}", preview.summary());
     Err(Failure::new(Reason::Refused, text).because(ErrorReason::RepairRefused))
 }

@@ -325,6 +325,7 @@ impl Repairs {
         if let Some(number) = preview.step {
             request.step = number.to_string();
         }
+        request.revision = (request.action == "drop").then_some(preview.revision);
         let question = format!(
             "Apply {} to step {} of {}?",
             request.action, request.step, request.instance_id
@@ -348,6 +349,7 @@ impl Repairs {
             result,
             error,
             no_retry,
+            revision: None,
         };
         if dry_run {
             let preview = parse(self.control.preview_step(request).await)?;

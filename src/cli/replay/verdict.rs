@@ -9,7 +9,6 @@ use prost::Message as _;
 
 use crate::cli::output;
 use crate::clock;
-use crate::engine::repair::{comes_from_step, is_nondeterminism};
 use crate::policy::hold_on::HoldOn;
 
 const ENDS_EARLY: &str = "the new code ends where the history goes on";
@@ -43,39 +42,55 @@ pub(super) struct Replay {
     pub(super) past_events: Vec<Bytes>,
     pub(super) new_events: Vec<Bytes>,
     has_completed: bool,
+    /// If the history has continued as new: the id of its instance.
+    ///
+    /// .NET passes unread events on by sending them to this id. An in-process app does so only after its replay, and so cannot
+    /// replay such a step. So these events are neither replayed nor compared.
+    continued_id: Option<String>,
 }
 
 impl Replay {
     /// Returns `None` if there is nothing to replay.
     pub(super) fn of(events: Vec<Bytes>) -> Option<Replay> {
-        let (mut past_events, mut last_turn, mut has_completed) = (Vec::new(), 0, false);
+        let (mut past_events, mut last_turn, mut status) = (Vec::new(), 0, None);
+        let mut own_id = None;
         for event in events {
-            match wire::HistoryEvent::decode(event.clone()).ok().and_then(|it| it.event_type) {
+            match event_type(&event) {
                 // Workers never receive this event (R4.82).
                 Some(EventType::ExecutionRewound(_)) => continue,
                 Some(EventType::OrchestratorStarted(_)) => last_turn = past_events.len(),
+                Some(EventType::ExecutionStarted(it)) => {
+                    own_id = it.orchestration_instance.map(|it| it.instance_id)
+                }
                 Some(EventType::ExecutionCompleted(end)) => {
-                    has_completed = matches!(
-                        end.orchestration_status(),
-                        OrchestrationStatus::Completed | OrchestrationStatus::ContinuedAsNew
-                    );
-                    // New code may well treat the turn of a failure or a termination in another way.
-                    if !has_completed {
-                        past_events.truncate(last_turn);
-                    }
+                    status = Some(end.orchestration_status());
                     break;
                 }
                 _ => {}
             }
             past_events.push(event);
         }
+        let continued_id = own_id.filter(|_| status == Some(OrchestrationStatus::ContinuedAsNew));
+        let has_completed =
+            continued_id.is_some() || status == Some(OrchestrationStatus::Completed);
+        // New code may well treat the turn of a failure or a termination in another way.
+        if status.is_some() && !has_completed {
+            past_events.truncate(last_turn);
+        }
+        let is_passed_on = |event: &mut Bytes| matches!(event_type(event), Some(EventType::EventSent(it)) if Some(&it.instance_id) == continued_id.as_ref());
+        past_events.extract_if(last_turn.., is_passed_on).for_each(drop);
         let new_events = vec![event_now(EventType::OrchestratorStarted(Default::default()))];
-        (!past_events.is_empty()).then_some(Replay { past_events, new_events, has_completed })
+        (!past_events.is_empty()).then_some(Replay {
+            past_events,
+            new_events,
+            has_completed,
+            continued_id,
+        })
     }
 
     /// Returns a turn as a worker has once received it.
     pub(super) fn of_turn(past_events: Vec<Bytes>, new_events: Vec<Bytes>) -> Replay {
-        Replay { past_events, new_events, has_completed: false }
+        Replay { past_events, new_events, has_completed: false, continued_id: None }
     }
 
     /// Returns a turn with a termination, unless the history has ended. The worker must answer it with an end.
@@ -98,11 +113,7 @@ impl Replay {
             _ => None,
         });
         let events = self.past_events.iter().chain(&self.new_events);
-        let is_held = |error: &&wire::TaskFailureDetails| {
-            is_nondeterminism(error)
-                || (hold_on.lists(&error.error_type) && !comes_from_step(error, events))
-        };
-        error.filter(is_held).map_or(Verdict::Fits, |error| {
+        error.filter(|error| hold_on.holds(error, events)).map_or(Verdict::Fits, |error| {
             Verdict::Fails(format!(
                 "in the held turn: {}: {}",
                 error.error_type, error.error_message
@@ -131,6 +142,13 @@ impl Replay {
                             it.entity_message_type,
                             Some(EntityMessageType::EntityUnlockSent(_))
                         ) =>
+                {
+                    continue;
+                }
+                Action::SendEvent(it)
+                    if self.continued_id.is_some()
+                        && it.instance.as_ref().map(|it| &it.instance_id)
+                            == self.continued_id.as_ref() =>
                 {
                     continue;
                 }
@@ -172,4 +190,8 @@ pub(super) fn judge_termination(actions: &[wire::OrchestratorAction]) -> Verdict
 fn event_now(event: EventType) -> Bytes {
     let timestamp = Some(output::nanos_to_timestamp(clock::now()));
     wire::HistoryEvent { event_id: -1, timestamp, event_type: Some(event) }.encode_to_vec().into()
+}
+
+fn event_type(event: &Bytes) -> Option<EventType> {
+    wire::HistoryEvent::decode(event.clone()).ok()?.event_type
 }

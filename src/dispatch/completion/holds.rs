@@ -30,16 +30,38 @@ impl CompletionHandler {
         let hold_on = hub.map_or(HoldOn::ONLY_BUGS, hub_settings::hold_on);
         let rows = &LocalRows(partition);
         if let Some(bug) = listed_error(rows, turn, actions, |it| hold_on.lists(it)) {
-            return Some(hold(turn, &bug, partition.supports(Feature::HeldBugs)));
+            return Some(self.hold(turn, &bug, partition.supports(Feature::HeldBugs)));
         }
         let misplaced = holds.then(|| misplaced_action(rows, turn, actions)).flatten();
         let filtered = filter_last_turn(rows, turn, actions);
         let replay_error = filtered.as_ref().and_then(|it| it.replay_error.as_ref());
         if holds && let Some(error) = replay_error.or(misplaced.as_ref()) {
-            return Some(hold(turn, error, false));
+            return Some(self.hold(turn, error, false));
         }
         self.report_dropped(turn, &filtered?);
         None
+    }
+
+    fn hold(&self, turn: &TurnId, error: &wire::TaskFailureDetails, is_bug: bool) -> Command {
+        let record = read::head(&LocalRows(self.of(turn.hub, &turn.instance)), &turn.at());
+        if record.is_some_and(|it| !it.is_held()) {
+            tracing::warn!(
+                hub = %self.dispatcher.metrics.hub_name(turn.hub),
+                instance = %turn.instance,
+                error_type = read::excerpt(&error.error_type),
+                "holding an instance; see docs/holds.md"
+            );
+        }
+        // Python puts the line of the error last, and the other SDKs put it first.
+        let trace =
+            error.stack_trace.as_ref().map(|it| failures::shortened(it.as_str(), TEXT_LENGTH));
+        let failure = wire::TaskFailureDetails {
+            error_type: shorten(&error.error_type),
+            error_message: shorten(&error.error_message),
+            stack_trace: trace.map(Into::into),
+            ..Default::default()
+        };
+        Command::HoldTurn(HoldTurn { turn: turn.clone(), failure, is_bug })
     }
 
     /// Runs before the commit, because a leader that loses its role does not learn the outcome.
@@ -71,18 +93,6 @@ impl CompletionHandler {
             .metadata()?
             .try_read_stale(|rows| read::hub(&EngineView(rows), &name))?
     }
-}
-
-fn hold(turn: &TurnId, error: &wire::TaskFailureDetails, is_bug: bool) -> Command {
-    // Python puts the line of the error last, and the other SDKs first.
-    let trace = error.stack_trace.as_ref().map(|it| failures::shortened(it.as_str(), TEXT_LENGTH));
-    let failure = wire::TaskFailureDetails {
-        error_type: shorten(&error.error_type),
-        error_message: shorten(&error.error_message),
-        stack_trace: trace.map(Into::into),
-        ..Default::default()
-    };
-    Command::HoldTurn(HoldTurn { turn: turn.clone(), failure, is_bug })
 }
 
 fn shorten(text: &str) -> String {

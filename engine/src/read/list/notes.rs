@@ -1,11 +1,11 @@
-//! What a row of a list says besides the state: why the orchestration was ended, and which step it is retrying.
+//! What a row of a list says besides the state: why the orchestration was ended or is held, and which step it is retrying.
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::{ListFilter, listed_record};
 use crate::read::instance::{completion, excerpt, root_cause, state_of};
 use crate::read::{RetriedStep, StateAnswer};
-use crate::state::{InstanceRecord, ListCursor, Phase};
+use crate::state::{Hold, InstanceRecord, ListCursor, Phase};
 use crate::view::View;
 
 /// The values of [`ListNotes::cause`]. Filters of jobs store them.
@@ -23,6 +23,9 @@ pub struct ListNotes {
     /// The retried step, with its innermost error.
     #[prost(message, optional, tag = "3")]
     pub retry: Option<RetriedStep>,
+    /// The hold, without its stack trace.
+    #[prost(message, optional, tag = "4")]
+    pub hold: Option<Hold>,
 }
 
 /// Jobs replicate the result, so it must never change.
@@ -56,6 +59,7 @@ pub(in crate::read) fn listed_excerpt(
             failure: root_cause(&it.failure),
             progress: it.progress,
         }),
+        hold: record.hold.as_deref().map(|it| Hold { failure: root_cause(&it.failure), ..*it }),
     };
     let state = wire::OrchestrationState {
         custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),

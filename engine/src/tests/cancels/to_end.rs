@@ -3,10 +3,11 @@
 use OrchestrationStatus::{Pending, Suspended};
 
 use super::*;
-use crate::command::{Purge, PurgeTarget, RepairOptions};
+use crate::command::{CompleteActivity, Purge, PurgeTarget, RepairOptions};
 use crate::repair::StepEffect::{Arrives, FiresAtOnce, SentAgain};
 use crate::repair::{StepEffect, StepRef};
 use crate::state::SkipReason;
+use crate::tests::repairs::partition::error;
 use crate::time::timestamp;
 
 impl TestPartition {
@@ -53,6 +54,35 @@ fn results_stay_events_arrive_in_order_and_only_an_open_activity_runs_again() {
     let events = [&news[1], &news[2], &news[4]];
     assert_eq!(events, ["EventRaised#-1 before", "EventRaised#-1 in time", "EventRaised#-1 late"]);
     partition.check_replay();
+}
+
+#[test]
+fn an_activity_whose_retries_the_termination_has_ended_runs_again() {
+    for is_in_backoff in [true, false] {
+        let mut partition = TestPartition::upgraded();
+        let fail = |partition: &mut TestPartition, item: &ActionKey| {
+            let (task, failure) = (task_id(item), Some(error("Down", "")));
+            let result = CompleteActivity {
+                task,
+                failure,
+                retry_for: Some(3600 * SECOND),
+                ..Default::default()
+            };
+            assert!(partition.propose(Command::CompleteActivity(result)).is_ok());
+        };
+        let charge = partition.begin_activity("a", 1);
+        if !is_in_backoff {
+            partition.propose(terminate("a", None, false));
+        }
+        fail(&mut partition, &charge);
+        partition.terminate_a(false);
+
+        assert_eq!(partition.reset_to_end(), Ok(vec![(SentAgain, 0)]));
+        assert!(partition.news().is_empty());
+        let charge = partition.begin_activity("a", 1);
+        fail(&mut partition, &charge);
+        assert!(partition.next_turn("a").is_none(), "the server retries it");
+    }
 }
 
 #[test]

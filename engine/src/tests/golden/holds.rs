@@ -7,8 +7,8 @@ use super::{Entry, record};
 use crate::InstanceRecord;
 use crate::command::{CompleteTurn, ControlStep, HoldTurn, RepairOptions};
 use crate::read::{
-    FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, QueuedEvent,
-    QueuedEventsAnswer, StateAnswer,
+    FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, ListNotes,
+    QueuedEvent, QueuedEventsAnswer, StateAnswer,
 };
 use crate::state::{EarlierExecution, Hold};
 
@@ -31,6 +31,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(HoldTurn { is_bug: true, ..Default::default() }, &["0a00 1200 1801"]),
         record(Hold { is_bug: true, is_indexed: true, ..Default::default() }, &["1200 1801 2001"]),
         record(StateAnswer { hold: set(), ..Default::default() }, &["2a021200"]),
+        record(ListNotes { hold: set(), ..Default::default() }, &["22021200"]),
         record(GetHolds { hub: 1 }, &["0801"]),
         record(HoldsAnswer { groups: vec![HoldGroup::default()] }, &["0a00"]),
         record(group, &["0a016e 120174 1803 220169 2a016d 3001"]),

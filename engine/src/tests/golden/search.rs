@@ -40,6 +40,7 @@ pub(super) fn records() -> Vec<Entry> {
                 cause: Some("a".into()),
                 reason: Some("b".into()),
                 retry: Some(Default::default()),
+                hold: None,
             },
             &["0a0161 120162 1a021200"],
         ),

@@ -14,6 +14,7 @@ mod schedule_options;
 mod schema;
 mod values;
 
+pub(crate) use super::requests::check_hub_name;
 pub(crate) use apply::NewSchedules;
 pub(crate) use plan::Report;
 pub(crate) use read::task_hub_in;

@@ -306,6 +306,7 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
                 error: if action == StepAction::Fail { optional("error") } else { None },
                 no_retry: action == StepAction::Fail && values.get("retry") == "never",
                 execution_id: optional("execution"),
+                revision: optional("revision"),
                 dry_run: false,
             };
             Change::Step(ControlStep {

@@ -252,6 +252,7 @@ async fn drop_form(hub: &HubView, run: &Execution, event: &Step) -> Result<Form,
     let preview = Box::pin(hub.preview_step(id, &event.number.to_string(), &request)).await?;
     let body = html! {
         input type="hidden" name="execution" value=(run.execution_id);
+        input type="hidden" name="revision" value=(preview.revision);
         input type="hidden" name="do" value=(StepAction::Drop.name());
         p { "The orchestrator does not get this event. A held instance tries its turn again at once." }
         (warnings(&preview.warnings))

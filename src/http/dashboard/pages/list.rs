@@ -321,7 +321,9 @@ fn details(page: &Page, instance: &Instance) -> Markup {
             @if let Some(reason) = &instance.end_reason { ": " (reason) }
             @if instance.custom_status.is_some() { " · " }
         }
-        @if let Some(retrying) = &instance.retrying {
+        @if let Some(hold) = &instance.hold {
+            "Held by " (error(&hold.failure))
+        } @else if let Some(retrying) = &instance.retrying {
             @if let Some(retries) = &retrying.server_retries {
                 // A line may break only between two clauses.
                 span.wraps {

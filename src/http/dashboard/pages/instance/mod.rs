@@ -71,7 +71,7 @@ fn missing_steps(instance: &Instance, run: &Execution) -> Markup {
         @if run.began_at() > instance.created_at.max(instance.scheduled_start_at.unwrap_or_default()) {
             p.muted {
                 "This execution began " (relative_time(run.began_at())) "."
-                @if !run.may_have_started_over() { " The history before continue-as-new is not stored." }
+                @if !run.may_have_started_over() && !run.executions.iter().any(|it| it.continued_as_new) { " The history before continue-as-new is not stored." }
             }
         }
         @if run.has_long_inbox {
