@@ -21,6 +21,7 @@ use wire::work_item::Request as Item;
 
 use crate::checks::LIMIT;
 use crate::load::Load;
+use crate::subscription;
 use crate::world::{between, one_in, random, violation, world};
 
 pub(crate) const HUB: &str = "orders";
@@ -35,12 +36,12 @@ fn in_hub<T>(mut request: Request<T>) -> Request<T> {
     request
 }
 
-fn call<T: Clone>(message: &T) -> Request<T> {
+pub(crate) fn call<T: Clone>(message: &T) -> Request<T> {
     in_hub(within(2, message.clone()))
 }
 
 /// Repeats a call until it succeeds. With an async closure, the compiler could not prove that the future is `Send`.
-async fn repeat<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> T {
+pub(crate) async fn repeat<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> T {
     loop {
         match call().await {
             Ok(answer) => return answer,
@@ -49,7 +50,7 @@ async fn repeat<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) 
     }
 }
 
-/// Returns when all orders have ended.
+/// Returns when all orders have ended, and the subscription in their task hub.
 pub(crate) async fn run(load: Arc<Load>) {
     let rules = [
         ("on-cancel:*", "Undo"),
@@ -66,7 +67,8 @@ pub(crate) async fn run(load: Arc<Load>) {
     .await;
     let mut worker = JoinSet::new();
     worker.spawn(run_worker(Arc::clone(&load)));
-    join_all((0..ORDERS).map(|number| run_order(&load, number))).await;
+    let orders = join_all((0..ORDERS).map(|number| run_order(&load, number)));
+    tokio::join!(biased; orders, subscription::run(&load, || drop(worker.spawn(run_worker(Arc::clone(&load))))));
 }
 
 async fn run_order(load: &Load, number: usize) {
@@ -176,6 +178,9 @@ async fn actions_of(
     turn: &wire::OrchestratorRequest,
 ) -> Vec<wire::OrchestratorAction> {
     let id = &turn.instance_id;
+    if id == subscription::ID {
+        return subscription::actions_of(turn);
+    }
     let (handled, is_child) = (id.split_once(":handler:"), id.ends_with("-child"));
     let mut actions = Vec::new();
     for event in &turn.new_events {

@@ -13,7 +13,7 @@
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
 //! - [`time_bounds`]: the course of a run that measures how long calls and timers take;
 //! - [`slow_nodes`]: the course of a run in which one node becomes slow;
-//! - [`cancels`], [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
+//! - [`cancels`], [`subscription`], [`limited_work`], [`live_worker`], [`restore`]: further parts of some runs;
 //! - [`world`], [`process`], [`machine`]: simulated time, processes and their supervisors;
 //! - [`disk`], [`network`], [`peers`], [`clients`]: the simulated disk and connections;
 //! - [`logs`]: finds panics and logged errors.
@@ -40,6 +40,7 @@ mod process;
 mod restore;
 mod scenario;
 mod slow_nodes;
+mod subscription;
 mod time_bounds;
 mod world;
 

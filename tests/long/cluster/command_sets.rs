@@ -175,7 +175,9 @@ async fn set_12_works_beside_the_previous_version() {
     assert_eq!(send(new, "GET /health", Value::Null).await.body["missingNodes"], json!([]));
 
     let mut apply = Command::new(harness::binary());
-    apply.args(["hub", "apply", "--task-hub=chat"]).arg(harness::project("examples/chat/hub.toml"));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "[entities.chat]\nbatch = 1\nconcurrent = 10\n").unwrap();
+    apply.args(["hub", "apply", "--task-hub=chat"]).arg(file.path());
     let applied = output(apply.arg(format!("--endpoint={}", new.addresses.grpc)));
     assert!(applied.status.success(), "{applied:?}");
     let chat = send(old, "GET /api/v1/hubs/chat", Value::Null).await.body;

@@ -7,6 +7,7 @@
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`command_sets`]: the behaviour of a cluster while a member is missing, or has the previous version;
 //! - [`event_order`]: unread events at continue-as-new, during an upgrade;
+//! - [`holds`]: held bugs, kept generations and resets to the end, during an upgrade;
 //! - [`kept_results`]: results that arrive while the cluster has no majority;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
@@ -44,6 +45,7 @@ mod deploys;
 mod event_order;
 mod extensions;
 mod feeds;
+mod holds;
 mod idle;
 mod kept_results;
 mod kills;

@@ -40,14 +40,14 @@ fn program(is_down: &Arc<AtomicBool>) -> Program {
 
 /// Runs a command, checks its exit code, and returns all that it has printed.
 #[track_caller]
-fn expect(cluster: &Cluster, code: i32, line: &str) -> String {
+pub(super) fn expect(cluster: &Cluster, code: i32, line: &str) -> String {
     let output = durahub(cluster, &line.split(' ').collect::<Vec<_>>());
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{line}: {text}");
     text
 }
 
-fn count(cluster: &Cluster, filter: &str) -> u64 {
+pub(super) fn count(cluster: &Cluster, filter: &str) -> u64 {
     let answer = expect(cluster, 0, &format!("instance list {filter} --count --output json"));
     serde_json::from_str::<Value>(&answer).unwrap()["count"].as_u64().unwrap()
 }

@@ -16,6 +16,7 @@ mod events;
 mod families;
 mod forms;
 mod health;
+mod holds;
 mod hub_files;
 mod hub_health;
 mod hubs;

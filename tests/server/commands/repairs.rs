@@ -174,7 +174,7 @@ async fn nondeterminism_starts_nothing_and_fails_or_holds() {
     assert_eq!(line(&server, "instance list held:yes").await.code(0).out.lines().count(), 2);
     assert_eq!(server.metric(r#"durahub_held_orchestrations{hub="default"}"#).await, 1.0);
     let shows_banner =
-        async || page(&server, "orchestrations/held").await.contains("1 orchestration is held");
+        async || page(&server, "orchestrations/held").await.contains("1 instance of Order is held");
     until("the banner counts the instance", shows_banner).await;
 
     line(&server, "instance reset held --to 0 --yes").await.code(0);

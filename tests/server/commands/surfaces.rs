@@ -19,6 +19,7 @@ hub set                      | set_settings                       | /settings
 hub apply                    | - a file belongs to a deploy       | - a file belongs to a deploy
 hub diff                     | - a file belongs to a deploy       | - a file belongs to a deploy
 hub export                   | - a file belongs to a deploy       | - a file belongs to a deploy
+hub init                     | - a file belongs to a deploy       | - a file belongs to a deploy
 hub schema                   | - a file belongs to a deploy       | - a file belongs to a deploy
 hub health                   | get_health                         | /health
 hub health --only            | get_health                         | /health/activity?name=pay

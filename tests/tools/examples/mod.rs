@@ -6,7 +6,6 @@
 mod browser;
 mod ended_payment;
 mod http_page;
-mod hub_files;
 mod random;
 
 use std::process::Command;

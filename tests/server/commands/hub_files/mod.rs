@@ -1,5 +1,6 @@
 //! The file of a task hub: `hub apply`, `diff` and `export`, and `serve --apply`.
 
+mod advised;
 mod mistakes;
 mod random;
 mod start;

@@ -100,7 +100,9 @@ async fn a_long_retry_shows_everywhere_and_one_command_ends_its_pause() {
         line(&server, "instance get a").await.out,
         line(&server, "instance steps a").await.out,
         line(&server, "instance list retrying:yes step:pay error:ConnectionError").await.out,
-        page(&server, "orchestrations?q=retrying:yes").await,
+        page(&server, "orchestrations?q=retrying:yes")
+            .await
+            .replace(r#"</span> <span class="clause">"#, " "),
         page(&server, "orchestrations/a").await,
     ] {
         assert!(shown.contains("has failed 10 times since"), "{shown}");
