@@ -30,7 +30,7 @@ class WithHolds:
         """The workers throw these two types only for a bug."""
         for key in (key for key, it in self.hub.instances().items() if it["status"] == "failed"):
             failure = (self.hub.find(key) or {}).get("failure") or {}
-            require(failure.get("errorType") not in ("KeyError", "TypeError"), 6, f"a bug has failed {key}: {failure}")
+            require(not failure.get("errorType", "").endswith(("KeyError", "TypeError")), 6, f"a bug has failed {key}: {failure}")
 
 
 class HeldCase(WithHolds, Case):
@@ -84,6 +84,8 @@ class HeldRepairCase(WithHolds, RepairCase):
         if self.random.random() < 0.6:
             time.sleep(self.random.random() * 0.5)
             self.post("terminate", self.root, "terminate", {"recursive": self.random.random() < 0.5})
+            self.wait(self.is_at_rest, lambda: (6, "an instance does not end"))
+            self.rewind_order()
 
     def rewind_order(self):
         if (self.hub.find(self.root) or {}).get("status") == "terminated":
@@ -93,4 +95,4 @@ class HeldRepairCase(WithHolds, RepairCase):
 
 
 class HeldFamilyCase(WithHolds, FamilyCase):
-    pass
+    """Its operator takes no termination back, because family_checker.py expects each one to be final."""

@@ -171,7 +171,7 @@ async fn holds_in_ledger() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_in_subscriptions() {
-    run_with_sdk("subscriptions", Sdk::python(), "subscription_worker.py", 0..8).await;
+    run_with_sdk("subscriptions", Sdk::python(), "subscription_worker.py", 0..7).await;
 }
 
 /// This script starts its own servers.

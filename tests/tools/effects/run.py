@@ -28,7 +28,7 @@ from ledger import LedgerCase
 from ledger_family import FamilyCase, never_seen
 from ledger_repairs import RepairCase
 from scenes import Scene
-from subscriptions import SubscriptionCase, never_seen_in_subscriptions
+from subscriptions import SubscriptionCase
 
 # Each case has a task hub of its own, because it changes settings and limits.
 CASES_AT_ONCE = int(os.environ.get("EFFECT_CASES_AT_ONCE", "8"))
@@ -44,6 +44,16 @@ KINDS = {
     "subscriptions": [SubscriptionCase],
 }
 FAMILIES = {"ledger": FamilyCase, "families": FamilyCase, "held-ledger": HeldFamilyCase}
+# What a long run of these kinds must have seen.
+LONG_RUN_SEEDS = 100
+IMPORTANT = {
+    "held-repairs": ["held", "taken_back"],
+    "held-ledger": ["bug", "take_back", "refused_take_back", "family_shipped"],
+    "subscriptions": [
+        *("bug_begun", "bug_after", "bug_end", "dropped", "kept_generation", "subscription_completed", "subscription_left"),
+        *("taken_back", "refused_reset", "kept_event", "job_reset", "gone_after_purge", "gone_after_expire"),
+    ],
+}
 
 
 def copy_lines(output, folder):
@@ -98,7 +108,10 @@ def main():
             finally:
                 worker.kill()
     print(f"{passed} of {len(cases)} programs have passed. Actions: {dict(actions.most_common())}")
-    missing = never_seen_in_subscriptions(actions, len(cases)) if kind == "subscriptions" else never_seen(actions, len(families))
+    if kind in IMPORTANT:
+        missing = [it for it in IMPORTANT[kind] if not actions[it] and len(seeds) >= LONG_RUN_SEEDS]
+    else:
+        missing = never_seen(actions, len(families))
     if missing:
         print(f"NO PROGRAM HAS SHOWN: {missing}")
     return passed == len(cases) and not missing

@@ -40,11 +40,14 @@ class Generator:
     def activity(self) -> Step:
         return self.step("activity", seconds=self.random.choice([0, 0, 0.05, 0.3]), isFlaky=self.random.random() < 0.15)
 
+    def child(self, depth: int) -> Step:
+        return self.step("child", plans=self.plans(depth + 1))
+
     def parallel_step(self, depth: int) -> Step:
         kind = self.random.choice(["activity", "activity", "mail", "signal", "call", *["child"] * (3 - depth)])
         if kind == "child" and depth < 2 and self.children_left:
             self.children_left -= 1
-            return self.step(kind, plans=self.plans(depth + 1))
+            return self.child(depth)
         return self.step(kind) if kind in ("mail", "signal", "call") else self.activity()
 
     def stage(self, depth: int) -> list[Step]:
@@ -56,7 +59,7 @@ class Generator:
         return [self.parallel_step(depth) for _ in range(self.random.choice([1, 1, 2]))]
 
     def plans(self, depth: int = 0) -> list[Plan]:
-        """The worker has enough names, because there are at most eight plans with six steps each."""
+        """The worker has enough names, because there are at most ten plans with six steps each, even after a plot has added a child."""
         return [[self.stage(depth) for _ in range(self.random.randint(1, 2))] for _ in range(self.random.choice([1, 1, 2]))]
 
 

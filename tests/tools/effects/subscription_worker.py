@@ -49,6 +49,7 @@ def activity(_, request):
     time.sleep(request.get("seconds", 0))
     if request.get("isFlaky") and key not in failed_keys:
         failed_keys.add(key)
+        record(case, f"failed {key}")
         raise ConnectionError("the service is down")
     receipt = uuid.uuid4().hex[:8]
     record(case, f"done {key} {receipt}")
@@ -67,7 +68,7 @@ def account(ctx, request):
 def run_plan(ctx, data, reach):
     """Runs the plan of this generation. Returns the input of the next one, with the receipts that the code has got."""
     case, receipts = data["case"], dict(data["receipts"])
-    entity = EntityInstanceId("account", case)
+    entity, server_retries = EntityInstanceId("account", case), world_of(case)["serverRetries"]
 
     def key_of(step):
         return f"{ctx.instance_id}.{data['generation']}.{step['name']}"
@@ -76,7 +77,7 @@ def run_plan(ctx, data, reach):
         request = {**step, "case": case, "key": key_of(step)}
         match step["kind"]:
             case "activity":
-                return ctx.call_activity(step["name"], input=request, retry_policy=RETRIES)
+                return ctx.call_activity(step["name"], input=request, retry_policy=None if server_retries else RETRIES)
             case "mail":
                 ctx.call_activity(step["name"], input=request)
             case "signal":

@@ -8,14 +8,13 @@ Each case begins with a plot, so that even a short run has each of these acciden
 """
 
 import contextlib
-import http.client
 import itertools
 import json
 import time
 
 from case import STALL_SECONDS, Case
 from checker import require
-from hub import Hub, Refused
+from hub import Refused
 from kept_generations import KeptGenerations
 from ledger_repairs import JOB_DELAY_SECONDS
 from subscription_checker import SubscriptionChecker
@@ -24,11 +23,6 @@ from subscription_programs import Generator, all_steps, places
 HANDLER = "close_account"
 RULES = ["on-failure:subscription", "on-failure:subscription_part"]
 RETENTIONS = ["keep-completed", "keep-terminated"]
-# What a run with enough programs must have seen.
-IMPORTANT = [
-    *("bug_begun", "bug_after", "bug_end", "dropped", "kept_generation", "subscription_completed", "subscription_left"),
-    *("taken_back", "refused_reset", "kept_event", "job_reset", "gone_after_purge", "gone_after_expire"),
-]
 
 
 class SubscriptionCase(Case):
@@ -38,7 +32,8 @@ class SubscriptionCase(Case):
     def __init__(self, seed, hub, directory, has_retries):
         super().__init__(f"{seed}s", hub, directory, has_retries)
         self.seed, self.numbers = seed, itertools.count()
-        self.plans = Generator(self.random).plans()
+        self.generator = Generator(self.random)
+        self.plans = self.generator.plans()
         self.checker, self.kept = SubscriptionChecker(self), KeptGenerations(self)
         self.has_handler = self.has_last_event = False
         # The server tries a held turn again after a backoff of up to a minute.
@@ -51,21 +46,22 @@ class SubscriptionCase(Case):
 
     def begin(self):
         chance, choice = self.random.random, self.random.choice
-        self.note(f"subscription {json.dumps(self.plans)}")
-        self.change_world(bugs=[])
+        self.change_world(bugs=[], serverRetries=self.has_retries)
         settings = {"hold-on": choice(["bugs", "KeyError"])}
         if chance() < 0.25:
             rule, self.has_handler = choice(RULES), True
-            settings |= {rule: HANDLER, f"undoes:{rule}": choice(["yes", "no"])}
+            # A compensation would wait five minutes for an activity that a killed node has lost.
+            undoes = chance() < 0.5 and not self.hub.has_kills
+            settings |= {rule: HANDLER, f"undoes:{rule}": "yes" if undoes else "no"}
         self.set(settings)
         self.keep(0, choice([0, 1, 2, 3, 3, 20]))
         if chance() < 0.3:
             self.hub.send("PUT", "/limits/orchestration/subscription", {"concurrent": 1})
         if self.has_retries:
             self.hub.send("PUT", "/limits/activity/*", {"retryForMilliseconds": -1})
-        self.start_subscription()
+        plots = [self.terminated_in_backoff, self.held_by_bug, self.held_by_event, self.compensated_child]
+        plots += [self.terminated_while_held, self.terminated_by_mistake, self.terminated_by_mistake]
         # A job waits before it begins, so few programs have one.
-        plots = [self.held_by_bug, self.held_by_event, self.terminated_by_mistake, self.terminated_while_held]
         (self.terminated_by_job if self.seed % 20 == 19 else plots[self.seed % len(plots)])()
 
     def set(self, settings):
@@ -77,6 +73,7 @@ class SubscriptionCase(Case):
         self.kept.settings.append((generation, count))
 
     def start_subscription(self):
+        self.note(f"start {json.dumps(self.plans)}")
         data = {"case": self.root, "plans": self.plans, "generation": 0, "receipts": {}, "events": []}
         self.hub.call("PUT", self.root, body={"name": "subscription", "input": json.dumps(data), "replace": ["completed"]})
 
@@ -95,12 +92,14 @@ class SubscriptionCase(Case):
     # The plots.
 
     def held_by_bug(self):
+        self.start_subscription()
         first_plan = [it for it in places(self.plans[:1]) if it not in ("compensation", "handler")]
         self.change_world(bugs=[self.random.choice(first_plan)])
         self.send_events()
         self.until("the bug holds an instance", lambda: self.check_failures() or self.held())
 
     def held_by_event(self):
+        self.start_subscription()
         self.send_events()
         self.send_wrong_event()
         self.send_events()
@@ -108,15 +107,44 @@ class SubscriptionCase(Case):
         self.drop_wrong_event()
 
     def terminated_by_mistake(self):
+        self.start_subscription()
         self.send_events()
         time.sleep(self.random.random() * 0.4)
         self.terminate_and_take_back()
+
+    def terminated_in_backoff(self):
+        self.plans[0].insert(0, [{**self.generator.activity(), "isFlaky": True}])
+        self.start_subscription()
+        self.send_events()
+        self.until("an attempt fails", lambda: any(words[0] == "failed" for words in self.lines()))
+        # This makes it likely that the server has the failure.
+        time.sleep(0.15)
+        self.terminate_and_take_back()
+
+    def compensated_child(self):
+        """The operator tries to continue the child before its compensation, after it, and after its parent has continued as new."""
+        child = self.generator.child(depth=0)
+        self.plans[0].insert(0, [child])
+        self.start_subscription()
+        self.change_world(bugs=["end", *["compensation"] * self.random.randint(0, 1)])
+        self.send_events()
+        instance = f"{self.root}.0.{child['name']}"
+        self.until("the bug holds a child", lambda: self.check_failures() or self.held())
+        self.terminate_one(instance)
+        self.until("the child ends", lambda: self.hub.find(instance)["completedAt"])
+        self.take_back(instance)
+        self.fix_bugs()
+        self.until("the parent compensates", lambda: instance in self.checker.compensated(by=["parent"]))
+        self.take_back(instance)
+        self.until("the parent continues as new", self.generation)
+        self.take_back(instance)
 
     def terminated_while_held(self):
         self.held_by_bug()
         self.terminate_and_take_back()
 
     def terminated_by_job(self):
+        self.start_subscription()
         query = self.random.choice(["name:subscription", "name:subscription*"])
         self.checker.stopped.add(self.root)
         self.checker.may_lose_any_child = query.endswith("*")
@@ -226,11 +254,14 @@ class SubscriptionCase(Case):
             if (step["kind"], step["state"]) != ("eventReceived", "queued"):
                 continue
             path = f"/orchestrations/{self.root}/steps/{step['number']}"
+            request = {"action": "drop", "executionId": execution}
+            request["revision"] = self.hub.send("POST", f"{path}/control", {**request, "dryRun": True})["revision"]
             if self.hub.send("GET", path, execution=execution)["input"] == "{}":
-                # A repeated request would drop the next event, which then has this number.
-                with contextlib.suppress(OSError, http.client.HTTPException):
-                    Hub.send(self.hub, "POST", f"{path}/control", {"action": "drop", "executionId": execution})
-                    self.note(f"dropped {step['number']}")
+                # The operator clicks twice. By then, the next event has this number.
+                for _ in range(2):
+                    with contextlib.suppress(Refused):
+                        self.hub.send("POST", f"{path}/control", request)
+                        self.note(f"dropped {step['number']}")
                 return
 
     def terminate_one(self, instance=None):
@@ -376,8 +407,3 @@ class SubscriptionCase(Case):
             if instance["status"] != "completed":
                 lines += [f"    turn {it['turn']}: {it['kind']} {it['name']} is {it['state']}" for it in self.hub.steps(key)]
         return "\n".join(lines)
-
-
-def never_seen_in_subscriptions(actions, program_count):
-    """Returns the important things that no program has shown. A short run needs none."""
-    return [it for it in IMPORTANT if not actions[it]] if program_count >= 100 else []
