@@ -140,7 +140,15 @@ fn pending_retries(
     closing_timers: &BTreeMap<usize, u32>,
     failed: &StepsByEvent,
 ) -> PendingRetries {
-    let pending = PendingRetries::of(history, closing_timers, failed);
+    // A timer that has fired only in the failing turn counts as open, unless that turn has begun something.
+    let failing_turn = history.turns.get(history.stored.saturating_sub(1)).copied();
+    let has_acted = (history.steps.iter())
+        .any(|it| it.kind.is_request() && Some(history.turns[it.first]) == failing_turn);
+    let is_open = |timer: &Step| {
+        history.is_unanswered(timer)
+            || (!has_acted && timer.last.map(|it| history.turns[it]) == failing_turn)
+    };
+    let pending = PendingRetries::of(history, closing_timers, failed, is_open);
     let timers: Vec<_> = pending.last_timers.union(&pending.kept_timers).collect();
     let first_turn = timers.first().map(|it| history.steps[**it].turn);
     let failures = failed

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::rewind::StepsByEvent;
-use super::{History, StepKind};
+use super::{History, Step, StepKind};
 
 /// The unit of time in .NET, in nanoseconds.
 const TICK: i64 = 100;
@@ -56,6 +56,7 @@ impl PendingRetries {
         history: &History,
         closing_timers: &BTreeMap<usize, u32>,
         failed: &StepsByEvent,
+        is_open: impl Fn(&Step) -> bool,
     ) -> PendingRetries {
         let mut turns: BTreeMap<u32, FailingTurn> = BTreeMap::new();
         for failure in failed.keys() {
@@ -67,7 +68,7 @@ impl PendingRetries {
             if !step.kind.is_request() || closing_timers.contains_key(&number) {
                 continue;
             }
-            let is_open_timer = step.kind == StepKind::Timer && history.is_unanswered(step);
+            let is_open_timer = step.kind == StepKind::Timer && is_open(step);
             let turn = if is_open_timer { turns.get_mut(&history.turns[step.first]) } else { None };
             match turn {
                 Some(_) if is_at_end => {

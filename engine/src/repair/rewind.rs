@@ -155,7 +155,8 @@ impl<'a> Failures<'a> {
         }
         let closing_timers = options.map(|_| closing_timers(history, &failed)).unwrap_or_default();
         // A parallel step may have been waiting for its next attempt, so its failure was not final.
-        let pending = PendingRetries::of(history, &closing_timers, &failed);
+        let pending =
+            PendingRetries::of(history, &closing_timers, &failed, |it| history.is_unanswered(it));
         failed.retain(|failure, _| !pending.kept_failures.contains(failure));
 
         let mut new_steps = StepsByEvent::new();

@@ -1,10 +1,11 @@
 """A parent waits for the compensation of its child, so nothing is charged again before its refund."""
 
 from contextlib import suppress
+from datetime import timedelta
 
 import grpc
 import pytest
-from durabletask.task import TaskFailedError
+from durabletask.task import RetryPolicy, TaskFailedError, when_all, when_any
 from programs import order, payout, retrying_shop, undo
 from rig import REFUSED, until
 
@@ -117,3 +118,34 @@ def test_no_start_replaces_an_instance_with_an_unfinished_compensation(hub):
     hub.run("instance repair order")
     hub.start(order, "order")
     assert (hub.end("order"), hub.ledger.effects) == ("shipped", ["charge", "refund", "charge", "ship"])
+
+
+def test_backoff_that_ends_right_after_a_siblings_failure_is_no_compensation(hub):
+    def step(ctx, name):
+        yield ctx.call_activity(name)
+
+    def both(ctx, _):
+        policy = RetryPolicy(first_retry_interval=timedelta(minutes=5), max_number_of_attempts=3)
+        children = [
+            ctx.call_sub_orchestrator(step, input="pay", instance_id="pay", retry_policy=policy),
+            ctx.call_sub_orchestrator(step, input="ship", instance_id="ship"),
+        ]
+        (yield when_any(children)).get_result()
+        yield when_all(children)
+        return "done"
+
+    hub.ledger.down |= {"pay", "ship"}
+    hub.ledger.slow.add("ship")
+    hub.deploy(both, step)
+    hub.start(both, "both")
+    hub.await_step("both", kind="timer")
+    hub.run("instance suspend both")
+    hub.ledger.slow.clear()
+    hub.await_step("both", number=1, state="failed")
+    hub.skip("6m")
+    hub.run("instance resume both")
+    assert hub.end("both") == "failed"
+
+    hub.ledger.down.clear()
+    hub.run("instance repair both")
+    assert (hub.end("both"), sorted(hub.ledger.effects)) == ("done", ["pay", "ship"])
