@@ -41,6 +41,15 @@ pub struct Hazards {
     /// The external events that no turn has got, and that arrive after a rewind.
     #[prost(message, repeated, tag = "11")]
     pub late_events: Vec<StepGroup>,
+    /// The terminated descendants that a reset to the end continues.
+    #[prost(string, repeated, tag = "12")]
+    pub continued_children: Vec<String>,
+    /// Whether a reset to the end may leave descendants terminated, because nothing awaits them.
+    #[prost(bool, tag = "13")]
+    pub may_leave_descendants: bool,
+    /// Number of the dropped activities of earlier generations. A reset to the end does not run them.
+    #[prost(uint64, tag = "14")]
+    pub dropped_activities: u64,
 }
 
 impl Hazards {
@@ -69,6 +78,10 @@ impl Hazards {
             }),
             handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
             has_deadline: false,
+            continued_children: Vec::new(),
+            may_leave_descendants: false,
+            dropped_activities: (record.unawaited.as_ref().filter(|_| rewrite.is_to_end))
+                .map_or(0, |it| it.dropped_count.saturating_sub(it.dropped.len() as u64)),
             late_stop: record.late_stop.map(|_| history.instance.clone()).unwrap_or_default(),
             undone_with: record.undone_with.clone(),
             kept_events: steps(history, |number, step| {
@@ -106,6 +119,9 @@ impl Hazards {
             self.late_stop = other.late_stop;
         }
         self.has_deadline |= other.has_deadline;
+        self.continued_children.extend(other.continued_children);
+        self.may_leave_descendants |= other.may_leave_descendants;
+        self.dropped_activities += other.dropped_activities;
         for (own, other) in [
             (&mut self.kept_events, other.kept_events),
             (&mut self.late_events, other.late_events),

@@ -307,8 +307,19 @@ impl GetRepair {
                 answer.step = rewrite.step.map(|step| step as u32);
                 answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
                 let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
+                let has_ended_child = history
+                    .steps
+                    .iter()
+                    .any(|it| it.child.is_some() && it.last.is_some_and(|end| rewrite.keeps(end)));
+                let is_continued_child = rewrite.is_to_end && self.parent.is_some();
                 answer.hazards = Some(Hazards {
                     has_deadline: rules.deadline_for(&record, self.now).is_some(),
+                    continued_children: Vec::from_iter(
+                        is_continued_child.then(|| self.at.instance.clone()),
+                    ),
+                    may_leave_descendants: rewrite.is_to_end
+                        && (has_ended_child
+                            || read::earlier_generations(view, &self.at, &record).is_some()),
                     ..Hazards::of(&history, &record, &rewrite)
                 });
                 answer.children = self.child_checks(view, &history, &rewrite);

@@ -8,6 +8,7 @@ use tonic::Status;
 
 use crate::api::actions::{Action, CancelOptions};
 use crate::api::model::{HubView, excerpt};
+use crate::api::repairs::advice::RETRIES_ANYWAY;
 use crate::api::{Api, propose, status};
 use crate::engine::command::{Cancel, CopyEndRules, Feature};
 use crate::engine::read;
@@ -113,7 +114,10 @@ impl HubView {
             ));
         }
         if let Some(parent) = record.parent_instance() {
-            warnings.push(format!("its parent {parent} is not cancelled, and gets a failure"));
+            warnings.push(format!(
+                "its parent {parent} is not cancelled, and gets a failure that is not retriable; {RETRIES_ANYWAY} still start the \
+                 child again, and repeat its steps, unless its name has the rule once"
+            ));
         }
         warnings
     }

@@ -7,6 +7,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use tonic::Status;
 
 use crate::api::model::HubView;
+use crate::api::repairs::advice::RETRIES_ANYWAY;
 use crate::api::{Api, read_partition};
 use crate::engine::command::Waive;
 use crate::engine::read::{self, GetHead};
@@ -69,8 +70,8 @@ impl Api {
             answer.status.is_some() && !is_terminal(answer.status()) && !answer.has_result;
         Ok(is_waiting.then(|| {
             format!(
-                "the parent {} continues, and gets the failure of {child} as not retriable; a retry policy of Go or of some \
-                 Functions apps, and a handwritten retry, still start the child again, and repeat its steps",
+                "the parent {} continues, and gets the failure of {child} as not retriable; {RETRIES_ANYWAY} still start the \
+                 child again, and repeat its steps, unless its name has the rule once",
                 parent.instance
             )
         }))

@@ -23,6 +23,7 @@ impl Api {
             request.instance_id = self.new_id();
         }
         self.check_start(hub, &request)?;
+        self.check_repeating_start(hub, &request).await?;
         let instance = request.instance_id.clone();
         let is_repeatable = request.execution_id.is_some();
         let command = Command::Start(Start { hub, request, is_repeatable, ..Default::default() });

@@ -128,6 +128,7 @@ pub(crate) async fn start(
         warnings.push("Idempotency-Key does not protect a start with replace: a repetition can start the orchestration again".to_owned());
     }
     let mut request = request.checked(hub, &id)?;
+    api.check_repeating_start(hub.id, &request).await?;
     let content = value_hash(&request);
     // The instance keeps the execution id of a repeatable start, so that a wait can recognize it.
     let execution_id = api.new_id();

@@ -9,6 +9,9 @@ use crate::engine::repair::{
 use crate::engine::state::SkipReason;
 use crate::input::shell::instance_command;
 
+/// The callers that retry a failure although it is marked as not retriable.
+pub(crate) const RETRIES_ANYWAY: &str = "a handwritten retry, and a retry policy of Go or of a Functions app for in-process .NET, Node or Python 1.x,";
+
 /// Maximum number of steps in one list of a sentence.
 const NAMED_STEPS: usize = 5;
 
@@ -104,8 +107,8 @@ pub(crate) fn refusal(
         ),
         SkipReason::ParentHasFailure => format!(
             "its parent {instance} has got its failure, or no longer knows this child, and would not get its result; if the parent \
-             was terminated too, its reset continues both; otherwise, unless the parent has compensated, reset this child to its \
-             step Termination, and then repair a failed parent; see: {}",
+             was terminated while it awaited this child, its reset continues both; otherwise, unless the parent has compensated, reset \
+             this child to its step Termination, and then repair a failed parent; see: {}",
             instance_command("reset", instance, &format!("--to-end --dry-run --task-hub {hub}"))
         ),
         SkipReason::ChildPurged => format!(
@@ -237,6 +240,7 @@ pub(crate) fn warnings(preview: &Preview, shifts_timers: bool) -> Vec<String> {
             names(timers), first.number
         ));
     }
+    warnings.extend(warnings_of_reset_to_end(preview));
     if preview.hazards.has_deadline {
         warnings.push("the time until the deadline begins anew".to_owned());
     }
@@ -308,6 +312,24 @@ fn compensation(Compensation { before, after }: &Compensation) -> String {
 fn with_verb(groups: &[StepGroup], verb: &str) -> String {
     let ending = if matches!(groups, [StepGroup { count: 1, .. }]) { "s" } else { "" };
     format!("{} {verb}{ending}", names(groups))
+}
+
+fn warnings_of_reset_to_end(preview: &Preview) -> Vec<String> {
+    let (hazards, mut warnings) = (&preview.hazards, Vec::new());
+    if let children @ [_, ..] = &hazards.continued_children[..] {
+        let named = children[..children.len().min(NAMED_STEPS)].join(", ");
+        let more = if children.len() > NAMED_STEPS { " and more" } else { "" };
+        warnings.push(format!(
+            "these terminated descendants continue too, even if somebody has terminated them on purpose: {named}{more}"
+        ));
+    }
+    if hazards.dropped_activities > 0 {
+        warnings.push(format!(
+            "activities from before a continue-as-new were dropped ({}), and do not run again",
+            hazards.dropped_activities
+        ));
+    }
+    warnings
 }
 
 pub(super) fn names(groups: &[StepGroup]) -> String {

@@ -9,10 +9,13 @@ use crate::api::{Api, read_partition};
 use crate::engine::command::{RepairOptions, Restart, Start};
 use crate::engine::read::GetState;
 use crate::engine::repair::{GetRepair, Preview};
-use crate::engine::state::{SkippedInstance, is_entity};
+use crate::engine::state::{HANDLER_TAG, SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 const LOG_TARGET: &str = "durahub::api::restart";
+
+/// If a Functions app restarts an instance with a new id, this tag of the copy has the old id.
+const SOURCE_TAG: &str = "MS_DurableFunctions_SourceInstanceId";
 
 impl HubView {
     /// Only the refusal of the preview is set.
@@ -69,6 +72,33 @@ impl Api {
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
         }
+    }
+
+    /// Applies the rules of a restart to a start that repeats a handler, or that copies an instance.
+    ///
+    /// A Functions app restarts an instance with an ordinary start, which has the old tags. Without this check, the restart of a waived
+    /// handler would refund after the refund that a person has made.
+    pub(crate) async fn check_repeating_start(
+        &self,
+        hub: HubId,
+        request: &wire::CreateInstanceRequest,
+    ) -> Result<(), Status> {
+        let (id, source) = (&request.instance_id, request.tags.get(SOURCE_TAG));
+        let is_handler = request.tags.contains_key(HANDLER_TAG);
+        if !(is_handler || source.is_some()) || !self.has_obstacles(hub) {
+            return Ok(());
+        }
+        let (original, is_copy) = match (Box::pin(self.record(hub, id)).await?, source) {
+            (None, Some(source)) => (source, true),
+            (Some(old), _) if is_handler && old.is_terminal() => (id, false),
+            _ => return Ok(()),
+        };
+        let preview = match Box::pin(self.check_restart(hub, original, is_copy, false)).await {
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            preview => preview?,
+        };
+        advice::refusal(&self.0.dispatch.hub_name(hub), original, Attempt::Restart, &preview)
+            .map_or(Ok(()), |refusal| Err(ErrorReason::RepairRefused.error(refusal)))
     }
 
     /// Asks an orchestration and its descendants whether they may run again. Only the refusal of the preview has a meaning.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
+use super::advice::RETRIES_ANYWAY;
 use super::repair::RepairRequest;
 use super::view::step_ref;
 use crate::api::model::{
@@ -102,6 +103,12 @@ impl StepRequest {
             revision: None,
             dry_run: false,
         }
+    }
+
+    fn retry_warning(&self) -> Option<String> {
+        (self.no_retry && self.action == StepAction::Fail).then(|| {
+            format!("{RETRIES_ANYWAY} still run the activity again; to prevent that, cancel or terminate the instance")
+        })
     }
 }
 
@@ -316,6 +323,7 @@ impl HubView {
         } else if request.action != StepAction::Fire {
             preview.warnings.push("a worker that is executing the activity is not stopped, so that run can still take effect".to_owned());
         }
+        preview.warnings.extend(request.retry_warning());
         Ok(RepairPreview { step: Some(number), ..preview })
     }
 }
@@ -331,12 +339,13 @@ impl Api {
     ) -> Result<own::ControlStepResponse, Status> {
         let CheckedStep { run, number, retry_note, unawaited, event_hash } =
             hub.check_step(id, step, &request).await?;
+        let retry_warning = request.retry_warning();
         let StepRequest { action, result, error, no_retry, .. } = request;
         let result = result.map(Text::from);
         let mut response = own::ControlStepResponse {
             step: number,
             is_next_attempt: retry_note.is_some(),
-            notes: Vec::from_iter(retry_note),
+            notes: retry_note.into_iter().chain(retry_warning).collect(),
         };
         if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let request = RepairRequest {

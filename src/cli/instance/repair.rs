@@ -60,7 +60,7 @@ pub(in crate::cli) struct StepArgs {
     /// For fail: the error message.
     #[arg(long, value_name = "TEXT")]
     error: Option<String>,
-    /// For fail: the retry policy of the activity does not try again. The Go SDK ignores this.
+    /// For fail: the retry policy of the activity does not try again. Go and some Functions apps ignore this.
     #[arg(long)]
     no_retry: bool,
     /// Only show what would happen.

@@ -1,6 +1,7 @@
 //! An undoing is due until it has completed, or is waived (S24).
 
 use durahub_proto::wire::OrchestrationStatus::{Failed, Running, Terminated};
+use durahub_proto::{ErrorReason, wire};
 use harness::actions::{
     complete, continue_as_new, fail, failure, schedule_task, start_child, terminated,
 };
@@ -67,6 +68,60 @@ async fn no_repair_repeats_an_order_before_the_waiver_and_none_its_handler_after
     line(&server, "instance restart a").await.code(0);
     for repair in ["rewind", "restart", "restart --new-id", "rewind --undo-anyway"] {
         line(&server, &format!("instance {repair} {handler}")).await.code(4).says("waived");
+    }
+}
+
+/// Restarts an instance as a Functions app does: with a start that has the old tags. Returns the refusal.
+async fn restart_from_app(server: &TestServer, id: &str, new_id: &str) -> Option<String> {
+    let old = server.client().get(id).await.unwrap();
+    let mut request = wire::CreateInstanceRequest {
+        instance_id: new_id.into(),
+        name: old.name,
+        input: old.input,
+        tags: old.tags,
+        ..Default::default()
+    };
+    if new_id != id {
+        request.tags.insert("MS_DurableFunctions_SourceInstanceId".into(), id.into());
+    }
+    let refusal = server.client().rpc().start_instance(request).await.err()?;
+    assert_eq!(ErrorReason::of(&refusal), ErrorReason::RepairRefused, "{refusal}");
+    Some(refusal.message().to_owned())
+}
+
+#[tokio::test]
+async fn a_restart_from_an_app_neither_pays_nor_refunds_twice() {
+    let server = with_rule("--undoes").await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("a", "Order", "").await;
+    let handler = leave_due(&server, &mut worker, "a").await;
+    assert!(restart_from_app(&server, "a", "copy").await.unwrap().contains("is not undone"));
+    assert!(restart_from_app(&server, &handler, "copy").await.unwrap().contains("own id"));
+
+    assert_eq!(restart_from_app(&server, &handler, &handler).await, None);
+    answer(&mut worker, &handler, vec![fail(1, failure("KeyError", "bank"))]).await;
+    line(&server, "instance waive a").await.code(0);
+    assert!(restart_from_app(&server, &handler, &handler).await.unwrap().contains("waived"));
+    let replace =
+        format!("instance start Undo --id {handler} --replace failed --tag durahub.handler-of=a");
+    line(&server, &replace).await.code(4).says("waived");
+    assert_eq!(restart_from_app(&server, "a", "copy").await, None);
+}
+
+#[tokio::test]
+async fn previews_warn_of_the_retry_policies_that_try_again_anyway() {
+    let server = with_rule("--undoes").await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("run", "Run", "").await;
+    answer(&mut worker, "run", vec![start_child(1, "a", "Order", "")]).await;
+    answer(&mut worker, "a", vec![schedule_task(1, "charge", "")]).await;
+    for words in [
+        "step a charge fail --no-retry --dry-run",
+        "step a charge fail --no-retry --yes",
+        "cancel a",
+    ] {
+        let shown = line(&server, &format!("instance {words}")).await.code(0);
+        assert!((shown.out + &shown.err).contains("in-process .NET, Node"), "{words}");
     }
 }
 
@@ -167,6 +222,7 @@ async fn after_a_loop_has_used_the_id_again_only_an_option_repairs_the_old_handl
         assert_eq!(dry_run(&server, &format!("{repair} due:yes")).await["refused"], 1);
         line(&server, &format!("instance {repair} {handler}")).await.code(4).says("--undo-anyway");
     }
+    assert!(restart_from_app(&server, &handler, &handler).await.unwrap().contains("--undo-anyway"));
     assert!(page(&server, &format!("rewind?id={handler}")).await.contains("Undo anyway"));
     line(&server, &format!("instance rewind {handler} --undo-anyway")).await.code(0);
     worker.next_turn_of(&handler).await;

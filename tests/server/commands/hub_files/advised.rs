@@ -19,7 +19,8 @@ async fn the_advised_file_applies_also_with_the_settings_in_its_comments() {
     let file = advised_file(&["shop"]);
     assert_eq!(hub(&server, "apply", &file).await.code(0).err, "");
     let exported = export(&server, "shop").await;
-    assert_eq!(exported.parse::<toml::Table>().unwrap(), file.parse().unwrap());
+    // An export has the names in lower case.
+    assert_eq!(exported.parse::<toml::Table>().unwrap(), file.to_lowercase().parse().unwrap());
 
     let is_setting = |text: &&str| text.starts_with('[') || text.split(' ').nth(1) == Some("=");
     let lines = file.lines().filter(|it| !it.starts_with("hold_on"));
@@ -33,7 +34,9 @@ async fn the_advised_file_applies_also_with_the_settings_in_its_comments() {
 
 #[test]
 fn the_files_of_the_examples_and_the_demo_extend_the_advised_one() {
-    let advised: toml::Table = advised_file(&[]).parse().unwrap();
+    let mut advised: toml::Table = advised_file(&[]).parse().unwrap();
+    // None of them is a Functions app.
+    advised["activities"].as_table_mut().unwrap().remove("BuiltIn::HttpActivity").unwrap();
     let examples = ["python", "typescript", "csharp", "java", "go", "shop", "chat"];
     let read = |path: String| std::fs::read_to_string(project(&path)).unwrap();
     let mut files = Vec::from(examples.map(|it| read(format!("examples/{it}/hub.toml"))));
