@@ -68,7 +68,10 @@ pub(crate) fn table(rows: &[impl AsRef<[String]>]) -> String {
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut text = String::new();
     for row in rows {
-        let cells = row.as_ref().iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
+        // `format!` panics at a width above 65,535, and a payload can be longer.
+        let pad =
+            |(cell, width): (&String, &usize)| cell.clone() + &" ".repeat(width - length(cell));
+        let cells = row.as_ref().iter().zip(&widths).map(pad);
         let line = cells.collect::<Vec<_>>().join("  ");
         // Writing to a `String` cannot fail.
         let _ = writeln!(text, "{}", line.trim_end());
@@ -357,6 +360,12 @@ mod tests {
         let rows = [["A", "B"], ["grün", "x"], ["y", ""]];
         let rows: Vec<_> = rows.map(|row| row.map(str::to_owned).to_vec()).to_vec();
         assert_eq!(table(&rows), "A     B\ngrün  x\ny\n");
+    }
+
+    #[test]
+    fn a_cell_can_be_as_long_as_a_payload() {
+        let payload = "x".repeat(100_000);
+        assert_eq!(table(&[[payload.clone()], ["y".to_owned()]]), payload + "\ny\n");
     }
 
     #[test]

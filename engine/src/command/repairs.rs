@@ -193,7 +193,7 @@ pub struct ControlStep {
     #[doc(hidden)]
     #[prost(message, optional, tag = "8")]
     pub unawaited: Option<super::TaskId>,
-    /// For [`StepControl::Drop`]: the hash of the event. Each turn can change the number of a queued event.
+    /// For [`StepControl::Drop`]: the hash of the event and its position. Each turn can change the number of a queued event.
     #[doc(hidden)]
     #[prost(fixed64, tag = "9")]
     pub event_hash: u64,

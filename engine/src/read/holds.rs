@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{TurnBudget, TurnEvents, excerpt, hash_event, head, inbox, turn};
 use crate::repair::{History, StepKind, StepRef};
 use crate::state::tables::HELD_INSTANCES;
-use crate::state::{HubId, InstanceKey};
+use crate::state::{HubId, InstanceKey, Position};
 use crate::view::{View, continue_if};
 
 /// A query counts this many held orchestrations of a task hub, in this many groups.
@@ -168,7 +168,7 @@ impl FindQueuedEvents {
             return QueuedEventsAnswer::default();
         };
         let history = History::read(view, &self.at, &record);
-        let backlog = history.stored + inbox(view, &self.at, None).len();
+        let inbox = inbox(view, &self.at, None);
         let queued = (0..).zip(&history.steps).filter(|(number, step)| {
             let is_wanted = match self.wanted.number {
                 Some(wanted) => wanted == *number,
@@ -177,11 +177,16 @@ impl FindQueuedEvents {
             };
             is_wanted && step.kind == StepKind::EventReceived && step.first >= history.stored
         });
-        let events = queued.take(2).map(|(number, step)| QueuedEvent {
-            number,
-            hash: hash_event(&history.encoded[step.first]),
-            is_in_backlog: step.first >= backlog,
+        let events = queued.take(2).map(|(number, step)| {
+            let row = inbox.get(step.first - history.stored);
+            let hash = row.map_or(0, |(position, event)| hash_queued_event(*position, event));
+            QueuedEvent { number, hash, is_in_backlog: row.is_none() }
         });
         QueuedEventsAnswer { events: events.collect() }
     }
+}
+
+/// Identifies an event in an inbox. One turn of a sender can send several equal events, so their positions count too.
+pub(crate) fn hash_queued_event(position: Position, event: &[u8]) -> u64 {
+    hash_event(&[&position.sequence.to_le_bytes()[..], &position.sub.to_le_bytes(), event].concat())
 }

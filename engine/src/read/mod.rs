@@ -63,6 +63,7 @@ pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
+pub(crate) use holds::hash_queued_event;
 #[doc(hidden)]
 pub use holds::{
     FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, QueuedEvent,

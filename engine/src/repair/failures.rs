@@ -63,7 +63,10 @@ pub fn comes_from_step<'a>(
         EventType::EntityOperationFailed(it) => it.failure_details,
         _ => None,
     });
-    is_step_error(error) || failures.any(|failure| causes(&failure).any(is_same))
+    // A type of the user, such as `AggregateNotFound`, wraps nothing.
+    let is_own_type = error.error_type.contains("Aggregate")
+        && !["AggregateError", "AggregateException"].contains(&type_name(&error.error_type));
+    (is_step_error(error) && !is_own_type) || failures.any(|failure| causes(&failure).any(is_same))
 }
 
 fn causes(error: &TaskFailureDetails) -> impl Iterator<Item = &TaskFailureDetails> {

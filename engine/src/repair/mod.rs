@@ -50,6 +50,7 @@ pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, 
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
+pub(crate) use to_end::TERMINATED;
 #[doc(hidden)]
 pub use triage::{
     ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,

@@ -51,7 +51,7 @@ pub(super) fn rewrite(
 }
 
 /// The type of the failure that a parent gets for a terminated child.
-const TERMINATED: &str = "SubOrchestrationTerminated";
+pub(crate) const TERMINATED: &str = "SubOrchestrationTerminated";
 
 fn refusal(record: &InstanceRecord) -> Option<SkipReason> {
     match record.phase() {

@@ -27,7 +27,10 @@ impl TestPartition {
     }
 
     fn drop_command(&self, name: &str) -> Command {
-        let wanted = StepRef { number: None, name: name.into() };
+        self.drop_command_for(StepRef { number: None, name: name.into() })
+    }
+
+    fn drop_command_for(&self, wanted: StepRef) -> Command {
         let found = FindQueuedEvents { at: key("a"), wanted }.run(&self.rows);
         Command::ControlStep(ControlStep {
             hub: HUB,
@@ -82,6 +85,8 @@ fn the_error_of_a_step_is_not_held_and_neither_is_a_termination() {
     for _ in 0..2 {
         assert!(!partition.would_hold("shop.Declined", "declined"));
         assert!(!partition.would_hold("TaskFailedError", "other"));
+        assert!(!partition.would_hold("System.AggregateException", "other"));
+        assert!(partition.would_hold("AggregateNotFound", "other"));
         assert!(partition.would_hold("Declined", "other"));
         assert!(partition.would_hold("KeyError", "declined"));
         partition.answer("a", Vec::new());
@@ -107,6 +112,19 @@ fn a_dropped_event_is_in_no_turn_and_the_others_keep_their_order() {
     assert!(!partition.complete_turn(&running.id, Vec::new()).is_ok());
     assert_eq!(partition.news(), ["EventRaised#-1 first", "EventRaised#-1 last"]);
     assert_eq!(partition.record("a").raised_events, 2);
+}
+
+#[test]
+fn of_two_equal_events_only_the_chosen_one_is_dropped() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", Vec::new());
+    for name in ["on", "off", "on"] {
+        partition.raise_event("a", name);
+    }
+    let command = partition.drop_command_for(StepRef { number: Some(2), name: String::new() });
+    assert!(partition.propose(command.clone()).is_ok());
+    assert!(!partition.propose(command).has_changes());
+    assert_eq!(partition.news(), ["EventRaised#-1 on", "EventRaised#-1 off"]);
 }
 
 #[test]

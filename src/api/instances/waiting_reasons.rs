@@ -163,8 +163,10 @@ impl Api {
             return Ok(Some((record.name, vec![reason])));
         }
         let hold = Box::pin(self.hold_reason(hub, instance, &record, payloads)).await;
-        if let Some(reason) = standstill_reason(&record, &steps).or(hold) {
-            return Ok(Some((record.name, vec![reason])));
+        let standstills: Vec<_> =
+            standstill_reason(&record, &steps).into_iter().chain(hold).collect();
+        if !standstills.is_empty() {
+            return Ok(Some((record.name, standstills)));
         }
 
         // These may need a person, so they come first.
@@ -470,7 +472,8 @@ impl WorkStates<'_> {
             ItemState { abandoned: 1.., .. } => {
                 format!(
                     "Workers have returned it without a result, {} times. Your code may have run each time. A worker returns \
-                     work if it rejects the version, or if it cannot send the result or the error. See the worker's log.",
+                     work if it rejects the version, or if it cannot send the result or the error. A Functions host also \
+                     returns it if its app cannot load, or if its language worker has crashed. See the worker's log.",
                     state.abandoned
                 )
             }

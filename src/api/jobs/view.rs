@@ -520,7 +520,7 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
             "The handler of the instance, or of a descendant, has begun a step."
         }
         SkipReason::ParentHasFailure => {
-            "The instance is a child. It continues only with its parent, if that was terminated too."
+            "The instance is a child. It continues only with a terminated parent that still awaits it."
         }
         SkipReason::ChildPurged => "A terminated child of the instance was purged.",
         SkipReason::EarlierOpenStep => "An activity from before the last steps has no result.",

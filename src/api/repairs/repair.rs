@@ -16,6 +16,7 @@ use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepEffect, Step
 use crate::engine::state::SkipReason;
 use crate::engine::state::message::ParentRef;
 use crate::engine::{Command, HubId, InstanceKey, Rejection};
+use crate::input::words::exactly;
 use crate::partition::reader;
 
 /// Number of children that a preview reads at the same time.
@@ -118,8 +119,9 @@ impl Api {
             self.require(Feature::ResetsToEnd, "a reset to the end")?;
         }
         let limits = self.stored_limits(hub).await?;
-        let defers_children =
-            limits.iter().any(|it| it.settings.kind() == own::WorkKind::Orchestrator);
+        // A terminated child that waited for a turn of its parent would refuse events meanwhile, and the retention could delete it.
+        let defers_children = !options.to_end
+            && limits.iter().any(|it| it.settings.kind() == own::WorkKind::Orchestrator);
         Ok(RepairOptions { defers_children, renews_timers: options.shifts_timers, ..options })
     }
 
@@ -252,6 +254,16 @@ impl Api {
             let of_handlers =
                 Box::pin(view.handler_warning(&checked.preview.hazards.handlers)).await;
             warnings.splice(..0, of_handlers);
+            let children = format!("parent:{}", exactly(instance));
+            if checked.preview.hazards.may_leave_descendants
+                && !Box::pin(view.count(&children, "")).await.is_ok_and(|it| it.count == 0)
+            {
+                warnings.push(
+                    "a terminated descendant that nothing awaits stays terminated, such as a child from before a continue-as-new; \
+                     reset it to its step Termination"
+                        .to_owned(),
+                );
+            }
             let rules = view.end_rules();
             if rules.on_cancel.len() + rules.on_failure.len() > 0
                 && checked.preview.steps().iter().any(|it| it.effect() != StepEffect::Arrives)

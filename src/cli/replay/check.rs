@@ -85,7 +85,12 @@ impl Checker {
             .max_decoding_message_size(MAX_MESSAGE);
         let turn = client.get_held_turn(request).await.map_err(Failure::from)?.into_inner();
         let events = self.read_history(&instance.instance_id, Some(turn.execution_id)).await?;
-        // The instance is suspended, or has continued in the meantime.
+        if instance.status() == own::InstanceStatus::Suspended {
+            return Ok(Verdict::Unchecked(
+                "it is suspended, so it has no held turn to run; resume it first".to_owned(),
+            ));
+        }
+        // The instance has continued in the meantime.
         if turn.new_events.is_empty() || events.len() != turn.history_events as usize {
             return Ok(Verdict::Fits);
         }

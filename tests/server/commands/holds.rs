@@ -1,7 +1,9 @@
 //! What operators and tests see of held instances. `tests/tools/holds` has the tests with the SDKs.
 
 use durahub_proto::{ErrorReason, wire};
-use harness::actions::{complete, continue_as_new, fail, failure, start_child, terminated};
+use harness::actions::{
+    complete, continue_as_new, fail, failure, schedule_task, start_child, terminated,
+};
 use harness::rest::Request;
 use harness::wait::until;
 use harness::{Program, TestServer, WorkerOptions};
@@ -156,8 +158,7 @@ async fn a_repeated_drop_with_the_revision_of_its_preview_spares_the_next_event(
     assert_eq!(send(drop.clone()).await.status, 204);
     assert_eq!(send(drop).await.status, 409);
     let (_, mut worker) = server.client_and_worker().await;
-    let turn = format!("{:?}", worker.next_turn_of("a").await.history);
-    assert!(turn.contains("good") && !turn.contains("wrong"), "{turn}");
+    assert_eq!(worker.next_turn_of("a").await.history.raised("change"), ["good"]);
 }
 
 #[tokio::test]
@@ -187,7 +188,54 @@ async fn a_job_refuses_a_number_and_a_reset_needs_exactly_one_place() {
         .await
         .code(4)
         .says("a job takes no numbers");
-    line(&server, "job create rewind name:Plan --to-end --yes").await.code(2).says("it is for reset");
+    line(&server, "job create rewind name:Plan --to-end --yes")
+        .await
+        .code(2)
+        .says("it is for reset");
     line(&server, "instance reset a --yes").await.code(2).says("--to");
     line(&server, "instance reset a --to 1 --to-end --yes").await.code(2).says("--to-end");
+}
+
+#[tokio::test]
+async fn a_child_continues_at_once_under_a_limit_and_the_preview_names_what_stays_behind() {
+    let server = TestServer::start().await;
+    line(&server, "hub limit default --orchestration Other --concurrent 1").await.code(0);
+    line(&server, "hub limit default --activity mail --pause").await.code(0);
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("parent", "Parent", "").await;
+    let leave = vec![
+        start_child(1, "old", "Plan", ""),
+        schedule_task(2, "mail", ""),
+        continue_as_new(3, "", Vec::new()),
+    ];
+    answer(&mut worker, "parent", leave).await;
+    drop(worker);
+    let worker =
+        program().orchestrator("Plan", |_| Vec::new()).run(&client, WorkerOptions::default());
+    until("the child runs", async || client.get("child").await.is_some()).await;
+    worker.stop().await;
+    line(&server, "instance terminate parent --recursive").await.code(0);
+    for id in ["parent", "old", "child"] {
+        client.wait(id).await;
+    }
+
+    let shown = line(&server, "instance reset parent --to-end --yes").await.code(0).out;
+    for warning in ["on purpose: child", "nothing awaits stays terminated", "were dropped (1)"] {
+        assert!(shown.contains(warning), "{shown}");
+    }
+    client.wait_status("child", wire::OrchestrationStatus::Running).await;
+}
+
+#[tokio::test]
+async fn a_suspended_instance_shows_its_hold() {
+    let server = TestServer::start().await;
+    line(&server, "hub set default --hold-on bugs").await.code(0);
+    let client = server.client();
+    let _worker = program().run(&client, WorkerOptions::default());
+    client.start("a", "Plan", "KeyError").await;
+    until("it is held", async || rest(&server, "/orchestrations/a").await["hold"].is_object())
+        .await;
+    client.suspend("a").await;
+    let shown = line(&server, "instance get a").await.code(0).out;
+    assert!(shown.contains("Suspended") && shown.contains("Held by KeyError"), "{shown}");
 }

@@ -60,7 +60,7 @@ class HoldHub(Hub):
         until(lambda: self.json(f"job get {number}")["phase"] == "finished")
         return self.json(f"job get {number}")
 
-    def replay(self, words, *orchestrators):
+    def replay(self, words, *orchestrators, unchecked=()):
         """Checks these Python orchestrators. Returns the number of instances that fit, and the reason for each broken one."""
 
         def start_worker(endpoint):
@@ -70,9 +70,9 @@ class HoldHub(Hub):
             worker.start()
             self._cleanup.callback(threading.Thread(target=worker.stop).start)
 
-        return self.replay_with(words, start_worker)
+        return self.replay_with(words, start_worker, unchecked)
 
-    def replay_with(self, words, start_worker):
+    def replay_with(self, words, start_worker, unchecked=()):
         """Like `replay`. The function `start_worker` gets the address at which the command waits."""
         options = ["--port=0", "--fail-if-empty", "--output=json", "--endpoint", self.endpoint]
         command = self._spawn(DURAHUB, "replay", *words.split(), *options, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
@@ -82,5 +82,6 @@ class HoldHub(Hub):
         start_worker(address[1])
         report = json.loads(command.communicate(timeout=LIMIT)[0])
         print(f"$ durahub replay {words} -> {command.returncode}\n{report}")
-        assert (command.returncode, report["unchecked"]) == (1 if report["broken"] else 0, [])
+        assert [it["instanceId"] for it in report["unchecked"]] == list(unchecked)
+        assert command.returncode == (1 if report["broken"] else 8 if unchecked else 0)
         return report["fitting"], {it["instanceId"]: it["reason"] for it in report["broken"]}

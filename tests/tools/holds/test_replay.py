@@ -58,6 +58,14 @@ def test_held_turn_breaks_until_the_code_is_fixed(hub):
     assert (hub.held(), hub.ledger.attempts) == (["legacy"], ["charge 10"])
 
 
+def test_suspended_held_instance_does_not_count_as_fitting(hub):
+    hub.hold_on()
+    pass_first_month(hub, billing(WITHOUT_LEGACY))
+    hub.await_held("legacy")
+    hub.run("instance suspend legacy")
+    assert hub.replay("held:yes", billing(WITHOUT_LEGACY), unchecked=["legacy"]) == (0, {})
+
+
 @pytest.mark.parametrize(("words", "count"), [("", 2), ("held:yes", 1)])
 def test_held_first_turn_breaks_until_the_code_is_fixed(hub, words, count):
     hub.hold_on()

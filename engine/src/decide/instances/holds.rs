@@ -42,8 +42,9 @@ pub(crate) fn drop_event(
     hash: u64,
 ) -> Option<()> {
     let mut inbox = read::inbox(plan.view, at, None);
-    let index = inbox.iter().position(|(_, event)| {
-        EventCategory::of(event) == EventCategory::Raised && read::hash_event(event) == hash
+    let index = inbox.iter().position(|(position, event)| {
+        EventCategory::of(event) == EventCategory::Raised
+            && read::hash_queued_event(*position, event) == hash
     })?;
     let (position, event) = inbox.remove(index);
     plan.push(Event::EventTaken { at: at.clone(), position });

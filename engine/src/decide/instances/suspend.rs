@@ -7,15 +7,16 @@
 //! inbox events have been processed. The second position is for `executionResumed`. The next turn after the resume
 //! contains this event and then all events that had to wait.
 
+use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::command::{Resume, Suspend};
 use crate::decide::Plan;
-use crate::event::{NO_ID, history};
+use crate::event::{NO_ID, event_type, history};
 use crate::read;
 use crate::reply::{CommandResult, Reply};
-use crate::state::{InstanceKey, Request, Suspension};
+use crate::state::{InstanceKey, InstanceRecord, Request, Suspension};
 
 pub(crate) fn suspend(plan: &mut Plan<'_>, command: Suspend) -> CommandResult {
     let wire::SuspendRequest { instance_id, reason } = command.request;
@@ -62,4 +63,21 @@ pub(crate) fn resume(plan: &mut Plan<'_>, command: Resume) -> CommandResult {
     plan.insert_into_inbox(&at, &mut record, suspension.resume_position(), event);
     plan.write(&at, record);
     Ok(Reply::Done)
+}
+
+/// Returns the suspensions and their ends that no turn has stored. A reset to the end finds them only in the history.
+pub(super) fn unrecorded_events(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+) -> Vec<Bytes> {
+    let queued =
+        read::inbox_one_by_one(plan.view, at, None).map(|(_, event)| event).filter(|event| {
+            matches!(
+                event_type(event),
+                Some(EventType::ExecutionSuspended(_) | EventType::ExecutionResumed(_))
+            )
+        });
+    let current = record.suspension.as_ref().filter(|it| !it.recorded);
+    queued.chain(current.map(|it| it.event.clone())).collect()
 }

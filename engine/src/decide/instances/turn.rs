@@ -15,7 +15,7 @@ use super::actions::{self, GenerationEnd, SortedActions};
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
 use super::timer_answers::{Reaction, overtaken_by_timer};
-use super::{backlog, sizes};
+use super::{backlog, sizes, suspend};
 use crate::command::{CompleteTurn, FailTurn, Feature, TurnId};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
@@ -207,9 +207,9 @@ impl TurnCommit {
             record.hidden.push(record.history_events + appended.len() as u32);
             appended.push(rewound);
         }
-        // A reset to the end finds the suspension only in the history.
-        let suspension = record.suspension.as_ref().filter(|_| plan.has(Feature::ResetsToEnd));
-        appended.extend(suspension.filter(|it| !it.recorded).map(|it| it.event.clone()));
+        if plan.has(Feature::ResetsToEnd) {
+            appended.extend(suspend::unrecorded_events(plan, &at, &record));
+        }
         let end = wire::ExecutionCompletedEvent {
             orchestration_status: OrchestrationStatus::Terminated.into(),
             result: event.input.clone(),

@@ -19,9 +19,10 @@ use crate::decide::instances::outgoing::start_child;
 use crate::decide::instances::retries::overtaken_before_repair;
 use crate::decide::instances::start::{new_execution_id, start_by_message};
 use crate::decide::legacy::take_back::earlier_attempt;
-use crate::event::{EventCategory, EventExtension, NO_ID, history, time_of};
+use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, time_of};
 use crate::repair::{
-    ChildNeed, ExpectedTurn, History, RESET_TAG, Rewrite, Step, StepKind, StepRef, timer_shift,
+    ChildNeed, ExpectedTurn, History, RESET_TAG, Rewrite, Step, StepKind, StepRef, TERMINATED,
+    timer_shift,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
@@ -62,7 +63,13 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     let parent = start.parent.as_ref().map_or("", Parent::instance);
     let Some(old) = read::head(plan.view, at).filter(|it| it.is_child(parent, previous_link))
     else {
-        return start_by_message(plan, at, start);
+        if need != ChildNeed::Continuation {
+            return start_by_message(plan, at, start);
+        }
+        // The child was purged or replaced after the check of the reset. A new start would repeat its steps.
+        let text =
+            format!("sub-orchestration {} was terminated, and no longer exists", at.instance);
+        return plan.answer(at.hub, &Parent { info, link }, None, Some(failure(TERMINATED, text)));
     };
     let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
     let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));

@@ -115,6 +115,25 @@ fn a_purged_child_does_not_start_from_its_beginning() {
 }
 
 #[test]
+fn a_child_that_is_purged_after_the_preview_fails_instead_of_starting_over() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", vec![child(1)]);
+    partition.answer("child", Vec::new());
+    partition.terminate_a(true);
+    let options = RepairOptions { to_end: true, ..Default::default() };
+    let (preview, reset) = partition.preview(Some(StepRef::default()), Some(options));
+    assert_eq!(preview.hazards.continued_children, ["child"]);
+    assert!(!preview.hazards.may_leave_descendants);
+
+    let targets = vec![PurgeTarget { instance: "child".into(), generation: 0 }];
+    partition.propose(Command::Purge(Purge { hub: HUB, targets, ..Default::default() }));
+    assert!(partition.propose(Command::Repair(reset)).is_ok());
+    partition.settle();
+    assert!(read::head(&partition.rows, &key("child")).is_none());
+    assert_eq!(partition.child_ends(), (1, 0));
+}
+
+#[test]
 fn a_suspension_goes_on() {
     for has_run in [true, false] {
         let mut partition = TestPartition::upgraded();
@@ -135,6 +154,20 @@ fn a_suspension_goes_on() {
         partition.answer("a", end(Completed));
         assert_eq!(partition.settled("a").status(), Completed);
     }
+}
+
+#[test]
+fn a_resumed_instance_is_not_suspended_again() {
+    let mut partition = TestPartition::upgraded();
+    partition.answer("a", Vec::new());
+    partition.propose(suspend("a", None));
+    partition.propose(resume("a", None));
+    partition.terminate_a(false);
+    partition.reset_to_end().unwrap();
+    assert_eq!(partition.record("a").status(), OrchestrationStatus::Running);
+    let is_suspension =
+        |it: &wire::HistoryEvent| matches!(it.event_type, Some(EventType::ExecutionSuspended(_)));
+    assert!(!partition.history("a").iter().any(is_suspension), "the SDK would buffer all events");
 }
 
 #[test]

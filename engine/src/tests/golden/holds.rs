@@ -10,6 +10,7 @@ use crate::read::{
     FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, ListNotes,
     QueuedEvent, QueuedEventsAnswer, StateAnswer,
 };
+use crate::repair::Hazards;
 use crate::state::{EarlierExecution, Hold};
 
 pub(super) fn records() -> Vec<Entry> {
@@ -32,6 +33,15 @@ pub(super) fn records() -> Vec<Entry> {
         record(Hold { is_bug: true, is_indexed: true, ..Default::default() }, &["1200 1801 2001"]),
         record(StateAnswer { hold: set(), ..Default::default() }, &["2a021200"]),
         record(ListNotes { hold: set(), ..Default::default() }, &["22021200"]),
+        record(
+            Hazards {
+                continued_children: vec!["a".into()],
+                may_leave_descendants: true,
+                dropped_activities: 1,
+                ..Default::default()
+            },
+            &["620161 6801 7001"],
+        ),
         record(GetHolds { hub: 1 }, &["0801"]),
         record(HoldsAnswer { groups: vec![HoldGroup::default()] }, &["0a00"]),
         record(group, &["0a016e 120174 1803 220169 2a016d 3001"]),

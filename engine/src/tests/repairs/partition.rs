@@ -141,7 +141,7 @@ impl TestPartition {
     }
 
     /// Prepares a repair of `a`.
-    pub(super) fn preview(
+    pub(crate) fn preview(
         &self,
         step: Option<StepRef>,
         options: Option<RepairOptions>,

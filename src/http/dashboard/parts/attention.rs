@@ -278,8 +278,8 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
         HubProblem::MoreHeld(held) => {
             link = Some(("Held instances".to_owned(), links.list("held:yes")));
             format!(
-                "{} for a fix or a rollback.",
-                count(held, "other orchestration waits", "other orchestrations wait")
+                "{} held by an error that is not listed here.",
+                count(held, "orchestration is", "orchestrations are")
             )
         }
         HubProblem::FailedHandlers(failed, filter) => {
