@@ -26,4 +26,26 @@ public sealed class FailureTests
         Assert.Equal("", stored.ErrorMessage);
         Assert.Equal(failure, Failure.From(stored, isClassic: true));
     }
+
+    [Fact]
+    public void A_Python_error_without_a_message_keeps_a_text_that_a_rewind_can_find()
+    {
+        var failure = new Failure("Activity function 'Pay' failed: TimeoutError: ", """
+            {"ClassName": "System.Exception", "Message": "TimeoutError: ",
+             "InnerException": {"$type": "RpcException", "Message": "Result: Failure\nException: TimeoutError: \nStack: "}}
+            """, null);
+        var stored = failure.ToProto(limit: 1 << 20);
+        Assert.Equal(("TimeoutError", "TimeoutError: "), (stored.ErrorType, stored.ErrorMessage));
+        Assert.Equal(failure, Failure.From(stored, isClassic: true));
+    }
+
+    [Fact]
+    public void A_cause_from_the_message_does_not_reach_a_replay()
+    {
+        var failure = new Failure(
+            "Orchestrator function 'Order' failed: Activity function 'Pay' failed: no \n {\"ClassName\":\"Declined\",\"Message\":\"no\"}", "Message: …", null);
+        var stored = failure.ToProto(limit: 1 << 20);
+        Assert.Equal("Declined", stored.InnerFailure?.ErrorType);
+        Assert.Equal(failure, Failure.From(stored, isClassic: true));
+    }
 }

@@ -125,6 +125,12 @@ const scenarios = {
       return "refused";
     }
   },
+  *pays(context, account) {
+    yield context.callActivity("Pay", { account });
+  },
+  *"child-pays"(context, key) {
+    yield context.Task.all([context.callSubOrchestrator("Scenario", { scenario: "pays", key })]);
+  },
   *newer(context, key) {
     return yield context.callActivity("Insure", key);
   },

@@ -103,6 +103,10 @@ def run(context, name, key):
             return (yield context.call_activity("Pay", {"account": key}))
         except Exception:
             return "refused"
+    if name == "pays":
+        return (yield context.call_activity("Pay", {"account": key}))
+    if name == "child-pays":
+        return (yield context.task_all([context.call_sub_orchestrator("Scenario", {"scenario": "pays", "key": key})]))
     if name == "newer":
         return (yield context.call_activity("Insure", key))
     if name == "timers":

@@ -22,27 +22,27 @@ internal static partial class ExceptionText
 
         // The extension turns an empty message of Node into a space, which nearly each error of an orchestration contains.
         string? message = exception.Text("Message");
+        JToken? inner = exception.Field("InnerException");
         var failure = new P.TaskFailureDetails
         {
             ErrorType = type,
             ErrorMessage = string.IsNullOrWhiteSpace(message) ? "" : message,
             StackTrace = exception.Text("StackTraceString"),
-            InnerFailure = Describe(exception.Field("InnerException")),
+            InnerFailure = Describe(inner),
         };
-        return FromLanguageWorker(failure) ?? failure;
+        return FromLanguageWorker(failure, inner.Text("Message") ?? "") ?? failure;
     }
 
     /// <summary>
     /// The Functions host wraps the error of Python or Node in an exception with a fixed text. The extension may wrap
-    /// this again, with the first line of the error as its message.
+    /// this again, with the message of the error as its own.
     /// </summary>
-    private static P.TaskFailureDetails? FromLanguageWorker(P.TaskFailureDetails wrapper)
+    private static P.TaskFailureDetails? FromLanguageWorker(P.TaskFailureDetails wrapper, string innerMessage)
     {
         Match own = WorkerError().Match(wrapper.ErrorMessage);
-        Match error = own.Success ? own : WorkerError().Match(wrapper.InnerFailure?.ErrorMessage ?? "");
-        string stack = error.Groups["stack"].Value;
-        string message = own.Success ? error.Groups["message"].Value : wrapper.ErrorMessage.Trim();
-        if (!error.Success || !error.Groups["message"].Value.StartsWith(message, StringComparison.Ordinal))
+        Match error = own.Success ? own : WorkerError().Match(innerMessage);
+        (string message, string stack) = (error.Groups["message"].Value, error.Groups["stack"].Value);
+        if (!error.Success || !(own.Success || message.Trim() == wrapper.ErrorMessage.Trim()))
         {
             return null;
         }
@@ -55,13 +55,14 @@ internal static partial class ExceptionText
         }
         else if (TypePrefix().Match(message) is { Success: true } python)
         {
-            (type, message) = (python.Groups["type"].Value, message[python.Length..]);
+            // Without any message, a server of 0.1.2 would not repeat the step in a rewind.
+            (type, message) = (python.Groups["type"].Value, message.Length > python.Length ? message[python.Length..] : message);
         }
 
         return new P.TaskFailureDetails
         {
             ErrorType = type.Length > 0 ? type : wrapper.ErrorType,
-            ErrorMessage = message,
+            ErrorMessage = string.IsNullOrWhiteSpace(message) ? "" : message,
             StackTrace = stack,
         };
     }

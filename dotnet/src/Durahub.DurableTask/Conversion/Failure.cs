@@ -168,5 +168,6 @@ internal sealed record Failure(string? Reason, string? Details, FailureDetails? 
         {
             ErrorType = (cause?.GetType() ?? typeof(TaskFailureException)).FullName,
             ErrorMessage = Reason ?? "",
+            InnerFailure = OrchestratorMessage.CauseIn(Reason),
         };
 }
