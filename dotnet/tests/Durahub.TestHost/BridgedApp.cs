@@ -63,6 +63,10 @@ public static class BridgedApp
     [FunctionName(nameof(Refuse))]
     public static Task<JToken> Refuse([ActivityTrigger] string input) => CallAsync(nameof(Refuse), input);
 
+    /// <summary>Only the Node app has this activity.</summary>
+    [FunctionName(nameof(Stumble))]
+    public static Task<JToken> Stumble([ActivityTrigger] string input) => CallAsync(nameof(Stumble), input);
+
     private static async Task<JToken> CallAsync(string name, string? input)
     {
         using var reader = new JsonTextReader(new StringReader(await Bridge.CallAsync(name, input ?? "null")));

@@ -4,6 +4,7 @@ import { createRequire } from "node:module";
 import { basename, dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
+import { bugs, order } from "./bugs.mjs";
 import { runSteps } from "./interpreter.mjs";
 import { runOrder } from "./orders.mjs";
 
@@ -51,6 +52,8 @@ df.app.activity("Pay", {
   },
 });
 
+df.app.activity("Stumble", { handler: (bug) => bugs[bug](order) });
+
 df.app.entity("Counter", ({ df: entity }) => {
   const count = entity.getState(() => 0);
   switch (entity.operationName) {
@@ -62,6 +65,13 @@ df.app.entity("Counter", ({ df: entity }) => {
     case "forward":
       // Azure Storage would take "Counter" for another entity here.
       return entity.signalEntity(new df.EntityId("counter", entity.getInput()), "add", 7);
+    case "stumble":
+      try {
+        return bugs[entity.getInput()](order);
+      } catch (error) {
+        // The library would lose the message of an Error.
+        throw error.message;
+      }
     case "delete":
       return entity.destructOnExit();
     default:
@@ -130,6 +140,23 @@ const scenarios = {
   },
   *"child-pays"(context, key) {
     yield context.Task.all([context.callSubOrchestrator("Scenario", { scenario: "pays", key })]);
+  },
+  *bug(context, name) {
+    yield context.callActivity("Echo", "before");
+    if (!process.argv.includes("--fixed")) bugs[name](order);
+  },
+  *"bug-in-activity"(context, name) {
+    yield context.callActivity("Stumble", name);
+  },
+  *"bug-in-entity"(context, name) {
+    yield context.callEntity(counterOf(name), "stumble", name);
+  },
+  *"bug-in-child"(context, key) {
+    yield context.callSubOrchestrator("Scenario", { scenario: "bug-in-activity", key });
+  },
+  *rejects(context, message) {
+    yield context.callActivity("Echo", "before");
+    throw new TypeError(message);
   },
   *newer(context, key) {
     return yield context.callActivity("Insure", key);

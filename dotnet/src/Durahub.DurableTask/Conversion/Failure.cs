@@ -53,14 +53,16 @@ internal sealed record Failure(string? Reason, string? Details, FailureDetails? 
     public static P.TaskFailureDetails FromReply(string text, JToken reply, long limit)
     {
         string? result = reply.Text("result");
+
+        // Node encodes its message as JSON.
+        string message = (string?)(Json.TryParse(result) as JValue) ?? result ?? "";
         P.TaskFailureDetails failure = ToProto(reply.Field("failureDetails")?.ToObject<FailureDetails>(Newtonsoft.Json.JsonSerializer.Create()))
             ?? ExceptionText.Describe(result)
             ?? new P.TaskFailureDetails
             {
-                ErrorType = reply.Text("exceptionType")?.Split(',')[0] ?? "",
-
-                // Node encodes its message as JSON.
-                ErrorMessage = (string?)(Json.TryParse(result) as JValue) ?? result ?? "",
+                // A Node orchestrator passes this message on unchanged. Only the same type keeps the server from holding it.
+                ErrorType = OrchestratorMessage.TypeOf(message) ?? reply.Text("exceptionType")?.Split(',')[0] ?? "",
+                ErrorMessage = message,
             };
         failure.Properties[Reserved] = Value.ForStruct(new Struct { Fields = { ["reply"] = Value.ForString(text) } });
         return FailureSize.Fit(failure, limit);
@@ -164,6 +166,7 @@ internal sealed record Failure(string? Reason, string? Details, FailureDetails? 
     /// <summary>The server recognizes non-determinism by the type. A parent that fails with such a child has another.</summary>
     private P.TaskFailureDetails Derive(Exception? cause) =>
         ExceptionText.Describe((cause as OrchestrationFailureException)?.Details ?? Details)
+        ?? OrchestratorMessage.TypeErrorIn(Reason)
         ?? new P.TaskFailureDetails
         {
             ErrorType = (cause?.GetType() ?? typeof(TaskFailureException)).FullName,

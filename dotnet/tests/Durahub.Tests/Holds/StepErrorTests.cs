@@ -1,4 +1,3 @@
-using System.Text.Json.Nodes;
 using DurableTask.Core;
 using Durahub.Tests.Dtfx;
 using Durahub.Tests.Functions;
@@ -48,19 +47,8 @@ public sealed class StepErrorTests
 
     private static async Task AssertOnlyOwnErrorIsHeldAsync(Node node)
     {
-        async Task<string> OutcomeAsync(string id)
-        {
-            JsonNode instance = null!;
-            await Wait.UntilAsync(async () =>
-            {
-                instance = await node.RestAsync($"hubs/default/orchestrations/{id}");
-                return (instance["hold"] ?? instance["failure"]) is not null;
-            });
-            return instance["hold"] is { } hold ? $"held by {hold["failure"]!["errorType"]}" : $"failed with {instance["failure"]!["errorType"]}";
-        }
-
-        Assert.Equal("failed with System.NullReferenceException", await OutcomeAsync("step"));
-        Assert.Equal("held by System.NullReferenceException", await OutcomeAsync("own"));
+        Assert.Equal("failed with System.NullReferenceException", (await InstanceError.OfAsync(node, "step")).Summary);
+        Assert.Equal("held by System.NullReferenceException", (await InstanceError.OfAsync(node, "own")).Summary);
     }
 
     private sealed class Measure : TaskOrchestration
