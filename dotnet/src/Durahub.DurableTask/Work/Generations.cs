@@ -15,10 +15,13 @@ internal sealed class Generations(OrchestrationRuntimeState first)
     /// <summary>DTFx reports a generation without its work item, but from the method that later completes the item.</summary>
     private static readonly AsyncLocal<Generations?> OfWorkItem = new();
 
+    /// <summary>Both .NET models take <c>Go</c> and <c>go</c> for one name.</summary>
+    private static readonly StringComparer Names = StringComparer.OrdinalIgnoreCase;
+
     private readonly OrchestrationRuntimeState first = first;
 
     /// <summary>The names of the events that the generations before <see cref="current"/> have sent to the own instance.</summary>
-    private readonly HashSet<string> resentNames = [];
+    private readonly HashSet<string> resentNames = new(Names);
 
     private OrchestrationRuntimeState current = first;
     private bool hasOvertaken;
@@ -62,7 +65,7 @@ internal sealed class Generations(OrchestrationRuntimeState first)
     }
 
     private static IEnumerable<string?> Received(OrchestrationRuntimeState generation, string name) =>
-        generation.NewEvents.OfType<EventRaisedEvent>().Where(it => it.Name == name).Select(it => it.Input);
+        generation.NewEvents.OfType<EventRaisedEvent>().Where(it => Names.Equals(it.Name, name)).Select(it => it.Input);
 
     private static IEnumerable<EventSentEvent> Resent(OrchestrationRuntimeState generation) =>
         generation.NewEvents.OfType<EventSentEvent>().Where(it => it.InstanceId == generation.OrchestrationInstance!.InstanceId);
@@ -78,7 +81,7 @@ internal sealed class Generations(OrchestrationRuntimeState first)
         activities += current.NewEvents.Count(TurnActions.HasActivity);
         messages += current.NewEvents.Count(TurnActions.HasMessage);
         IEnumerable<string> receivedNames = current.NewEvents.OfType<EventRaisedEvent>().Select(it => it.Name);
-        hasOvertaken = receivedNames.Where(resentNames.Contains).Distinct().Any(name => !PassesAllOn(name, next));
+        hasOvertaken = receivedNames.Where(resentNames.Contains).Distinct(Names).Any(name => !PassesAllOn(name, next));
         if (!hasOvertaken)
         {
             resentNames.UnionWith(Resent(current).Select(it => it.Name));
@@ -91,7 +94,7 @@ internal sealed class Generations(OrchestrationRuntimeState first)
     private bool PassesAllOn(string name, OrchestrationRuntimeState next)
     {
         List<string?> received = [.. Received(current, name)];
-        IEnumerable<string?> resent = Resent(current).Where(it => it.Name == name).Select(it => it.Input);
+        IEnumerable<string?> resent = Resent(current).Where(it => Names.Equals(it.Name, name)).Select(it => it.Input);
         return resent.Concat(Received(next, name)).TakeLast(received.Count).SequenceEqual(received);
     }
 }

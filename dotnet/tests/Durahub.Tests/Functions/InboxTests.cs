@@ -40,6 +40,14 @@ public sealed class InboxTests
     }
 
     [Fact]
+    public async Task Two_spellings_of_a_name_keep_one_order()
+    {
+        using Node node = await Node.StartAsync("--ephemeral");
+        (string[] handled, _) = await ReadInOneTurnAsync(node, "a0 A1 b0 a2 b1 A3 b2", names: "abababa");
+        Assert.Equal(["a0", "b0", "A1", "b1", "a2", "b2", "A3"], handled);
+    }
+
+    [Fact]
     public async Task Events_that_stay_unread_make_no_generation_run_again()
     {
         using Node node = await Node.StartAsync("--ephemeral");
