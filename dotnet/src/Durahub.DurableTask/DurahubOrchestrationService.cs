@@ -17,6 +17,7 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     private readonly DurahubOptions options;
     private readonly Server server;
     private readonly ILogger logger;
+    private readonly HandBackRule handBackRule;
     private DurahubNames? names;
     private Worker? worker;
 
@@ -42,6 +43,7 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
         this.options = options.Validated();
         this.logger = logger;
         server = new Server(this.options);
+        handBackRule = new HandBackRule(logger);
         names = options.Names?.Copy();
     }
 
@@ -109,8 +111,8 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     /// <summary>See <see cref="Worker.LanguageWorkerEnds"/>.</summary>
     internal CancellationToken LanguageWorkerEnds { get; set; }
 
-    /// <summary>In its gRPC mode, the extension itself abandons the work that finds no language worker.</summary>
-    private bool ReportsMissingWorkerAsFailure => HasLanguageWorker && IsClassic;
+    /// <summary>In its gRPC mode, the extension itself abandons the work whose language worker has failed.</summary>
+    private bool ReportsHostErrorsAsFailures => HasLanguageWorker && IsClassic;
 
     private Worker RunningWorker => worker ?? throw new InvalidOperationException("The worker has not been started.");
 
@@ -217,9 +219,10 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
         OrchestrationState orchestrationState)
     {
         var item = (InstanceItem)workItem;
-        if (ReportsMissingWorkerAsFailure && MissingLanguageWorker.IsCauseOf(DtfxExecutor.ErrorOf(item)))
+        P.TaskFailureDetails? error = ReportsHostErrorsAsFailures ? HostErrors.OfOrchestrator(DtfxExecutor.ErrorOf(item)) : null;
+        if (error is not null && handBackRule.Applies(item.Lease, error))
         {
-            return AbandonForMissingWorkerAsync(item.Lease);
+            return AbandonAsync(item.Lease);
         }
 
         return item.CompleteAsync(new TurnOutcome(
@@ -230,9 +233,9 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     {
         var item = (ActivityItem)workItem;
         P.ActivityResponse response = item.ToResponse(responseMessage.Event, server.Limits.PayloadBytes);
-        if (ReportsMissingWorkerAsFailure && MissingLanguageWorker.IsCauseOf(response.FailureDetails))
+        if (ReportsHostErrorsAsFailures && response.FailureDetails is { } error && handBackRule.Applies(item.Lease, error))
         {
-            return AbandonForMissingWorkerAsync(item.Lease);
+            return AbandonAsync(item.Lease);
         }
 
         return item.Lease.Worker.CompleteAsync(item.Lease, (rpc, call) => rpc.CompleteActivityTaskAsync(response, call).ResponseAsync);
@@ -254,12 +257,6 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     internal void CreateHubAtFirstCall() => server.CreatesMissingHub = true;
 
     private static Task AbandonAsync(Lease lease) => lease.Worker.AbandonAsync(lease);
-
-    private Task AbandonForMissingWorkerAsync(Lease lease)
-    {
-        logger.NoLanguageWorker(lease.InstanceId);
-        return AbandonAsync(lease);
-    }
 
     private Task<TaskOrchestrationWorkItem> TakeInstanceItemAsync(LeaseQueue queue, TimeSpan timeout, CancellationToken stopping) =>
         RunningWorker.TakeAsync(queue, lease => ToInstanceItem(lease, stopping), timeout, stopping)!;

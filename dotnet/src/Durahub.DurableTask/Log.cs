@@ -55,4 +55,7 @@ internal static partial class Log
 
     [LoggerMessage(17, LogLevel.Warning, "The host has no language worker for a work item of {InstanceId}. The item has not failed, and will run again.")]
     public static partial void NoLanguageWorker(this ILogger logger, string instanceId);
+
+    [LoggerMessage(18, LogLevel.Error, "The host cannot load the app, so a work item of {InstanceId} goes back to the server. Only a restart of the host or a deploy helps. {Problem}")]
+    public static partial void AppNotLoaded(this ILogger logger, string instanceId, string problem);
 }

@@ -1,6 +1,8 @@
+using Microsoft.Azure.WebJobs.Script.Workers.Rpc;
+
 namespace Durahub.TestHost;
 
-/// <summary>Imitates the end of the process that runs the functions of Python, Node or isolated .NET.</summary>
+/// <summary>Imitates the failed load and the end of the process that runs the functions of Python, Node or isolated .NET.</summary>
 public static class LanguageWorker
 {
     private static readonly TaskCompletionSource Never = new();
@@ -14,6 +16,11 @@ public static class LanguageWorker
         if (hasEnded)
         {
             throw new InvalidOperationException("Did not find any initialized language workers");
+        }
+
+        if (App.Settings["loadError"] is { } problem)
+        {
+            throw new RpcException($"Worker was unable to load entry point \"app.mjs\": {problem}", $"Error: {problem}\n    at app.mjs:1:7");
         }
 
         try

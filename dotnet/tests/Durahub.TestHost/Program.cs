@@ -9,6 +9,7 @@
 // - A stop takes at most ten seconds. Only a drain before the stop lets longer work end.
 // - A restart inside the process first ends the language worker. After `--restartSeconds`, it stops the old job host without
 //   a time limit. Another process stands in for the new one.
+// - If Node cannot load the app, each call fails with this error. `--loadError` gives its message.
 //
 // `--functions newer` adds the activity of a later deploy, and `--functions none` leaves only the clients.
 using System.Collections.Concurrent;

@@ -80,19 +80,68 @@ public sealed class StartAndStopTests
     public async Task Work_that_finds_no_language_worker_goes_to_the_next_host(string app)
     {
         using Node node = await Node.StartAsync("--ephemeral");
-        Task LimitAsync(string flag) => node.AskAsync("hub", "limit", "default", "--activity", "Echo", flag);
         using FunctionsHost old = await FunctionsHost.StartAsync(app, node.ConnectionString(), "restartSeconds=3600");
-        await old.BeginAsync("event", "replays");
-        await old.WaitingAsync("replays");
-        await LimitAsync("--pause");
-        await old.BeginAsync("event", "calls");
-        await old.UntilAsync("instances/calls", it => it.Status == "Running");
+        await BeginOrdersAsync(node, old);
 
-        // The host now gets a later turn, a first turn, an activity and a batch.
         await old.PostAsync("/admin/host/restart");
+        await CheckWorkGoesToNextHostAsync(app, node, old);
+    }
+
+    [Fact]
+    public async Task Work_of_an_app_that_cannot_load_goes_to_the_next_host()
+    {
+        using Node node = await Node.StartAsync("--ephemeral");
+        using (FunctionsHost healthy = await FunctionsHost.StartAsync("node", node.ConnectionString()))
+        {
+            await BeginOrdersAsync(node, healthy);
+        }
+
+        using FunctionsHost broken = await FunctionsHost.StartAsync("node", node.ConnectionString(), "loadError=the database is away");
+        await CheckWorkGoesToNextHostAsync("node", node, broken);
+        Assert.Contains(
+            "Only a restart of the host or a deploy helps. Worker was unable to load entry point \"app.mjs\": the database is away",
+            await broken.Process.LineAsync("cannot load the app"));
+    }
+
+    [Fact]
+    public async Task An_error_of_the_app_that_quotes_the_host_still_fails()
+    {
+        using Node node = await Node.StartAsync("--ephemeral");
+        using FunctionsHost host = await FunctionsHost.StartAsync("node", node.ConnectionString());
+        (string Scenario, string Message)[] cases =
+        [
+            ("refuses", "Did not find any initialized language workers"),
+            ("refuses", "the shop has answered: Worker was unable to load entry point"),
+            ("rejects", "Worker was unable to load entry point"),
+        ];
+        foreach ((string scenario, string message) in cases)
+        {
+            string id = $"order-{Guid.NewGuid()}";
+            await host.BeginAsync(scenario, id, message);
+            FunctionsHost.Answer end = await host.EndAsync(id);
+            Assert.Equal("Failed", end.Status);
+            Assert.Contains(message, $"{end.Output}");
+        }
+    }
+
+    private static Task<string> LimitEchoAsync(Node node, string flag) => node.AskAsync("hub", "limit", "default", "--activity", "Echo", flag);
+
+    /// <summary>Leaves one order that waits for an event, and one whose activity is paused.</summary>
+    private static async Task BeginOrdersAsync(Node node, FunctionsHost host)
+    {
+        await host.BeginAsync("event", "replays");
+        await host.WaitingAsync("replays");
+        await LimitEchoAsync(node, "--pause");
+        await host.BeginAsync("event", "calls");
+        await host.UntilAsync("instances/calls", it => it.Status == "Running");
+    }
+
+    /// <summary>Gives a host that runs no function a later turn, a first turn, an activity and a batch.</summary>
+    private static async Task CheckWorkGoesToNextHostAsync(string app, Node node, FunctionsHost old)
+    {
         await old.PostAsync("instances/replays/raiseEvent/Go", "replays");
         await old.BeginAsync("event", "begins");
-        await LimitAsync("--resume");
+        await LimitEchoAsync(node, "--resume");
         await old.PostAsync("entities/Counter/cart?op=add", app == "python" ? "1" : 1);
         string[] ids = ["replays", "begins", "calls"];
         foreach (string id in ids)
@@ -112,18 +161,6 @@ public sealed class StartAndStopTests
         FunctionsHost.Answer[] ends = await Task.WhenAll(ids.Select(next.EndAsync));
         Assert.Equal(ids, ends.Select(it => $"{it.Output}"));
         await next.UntilAsync("entities/Counter/cart", it => $"{it.Body}" == "1");
-    }
-
-    [Fact]
-    public async Task An_error_of_the_app_with_the_same_message_still_fails()
-    {
-        const string Message = "Did not find any initialized language workers";
-        using Node node = await Node.StartAsync("--ephemeral");
-        using FunctionsHost host = await FunctionsHost.StartAsync("node", node.ConnectionString());
-        await host.BeginAsync("refuses", "order", Message);
-        FunctionsHost.Answer end = await host.EndAsync("order");
-        Assert.Equal("Failed", end.Status);
-        Assert.Contains(Message, $"{end.Output}");
     }
 
     /// <summary>Returns the keys of all entities for which the server has a record, with or without a state.</summary>
