@@ -225,8 +225,10 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
             return AbandonAsync(item.Lease);
         }
 
-        return item.CompleteAsync(new TurnOutcome(
-            item.OrchestrationRuntimeState, newOrchestrationRuntimeState, outboundMessages, orchestratorMessages));
+        return item.CompleteAsync(new TurnOutcome(item.OrchestrationRuntimeState, newOrchestrationRuntimeState, outboundMessages, orchestratorMessages)
+        {
+            ErrorMessage = error is not null && HostErrors.IsCrash(error) ? HostErrors.DescribeCrash(error) : null,
+        });
     }
 
     Task IOrchestrationService.CompleteTaskActivityWorkItemAsync(TaskActivityWorkItem workItem, TaskMessage responseMessage)

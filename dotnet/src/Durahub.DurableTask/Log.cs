@@ -58,4 +58,7 @@ internal static partial class Log
 
     [LoggerMessage(18, LogLevel.Error, "The host cannot load the app, so a work item of {InstanceId} goes back to the server. Only a restart of the host or a deploy helps. {Problem}")]
     public static partial void AppNotLoaded(this ILogger logger, string instanceId, string problem);
+
+    [LoggerMessage(19, LogLevel.Warning, "The language worker has crashed during a turn of {InstanceId}. The turn runs once more.")]
+    public static partial void LanguageWorkerCrashed(this ILogger logger, string instanceId);
 }

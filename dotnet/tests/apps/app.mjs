@@ -1,5 +1,5 @@
 // The app for Node, with the real durable-functions library, and its half of the bridge to the test host.
-import { appendFileSync, existsSync } from "node:fs";
+import { appendFileSync, existsSync, readdirSync, rmSync } from "node:fs";
 import { createRequire } from "node:module";
 import { basename, dirname, join } from "node:path";
 import { createInterface } from "node:readline";
@@ -106,6 +106,14 @@ function* transfer(context, from, to) {
   return balances;
 }
 
+/** Ends the process if the path of a file begins with the prefix. Each crash deletes one such file. */
+function crashIfAsked(prefix) {
+  const [ticket] = readdirSync(dirname(prefix)).filter((name) => name.startsWith(basename(prefix)));
+  if (!ticket) return;
+  rmSync(join(dirname(prefix), ticket), { force: true });
+  process.exit(3);
+}
+
 const counterOf = (key) => new df.EntityId("Counter", key);
 const twice = new df.RetryOptions(10, 2);
 
@@ -157,6 +165,14 @@ const scenarios = {
   *rejects(context, message) {
     yield context.callActivity("Echo", "before");
     throw new TypeError(message);
+  },
+  *crashes(context, directory) {
+    crashIfAsked(join(directory, "crash-first"));
+    yield context.callActivity("Echo", "before");
+    crashIfAsked(join(directory, "crash-later"));
+  },
+  *"child-crashes"(context, key) {
+    return yield* caught(context.callSubOrchestrator("Scenario", { scenario: "crashes", key }, "child"));
   },
   *newer(context, key) {
     return yield context.callActivity("Insure", key);

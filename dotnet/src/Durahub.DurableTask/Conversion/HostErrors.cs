@@ -25,4 +25,12 @@ internal static class HostErrors
     /// <summary>Node's worker cannot import the app. The host keeps its former functions, and fails each call with this error.</summary>
     public static bool IsFailedLoad(P.TaskFailureDetails error) =>
         error.ErrorMessage.StartsWith("Worker was unable to load entry point", StringComparison.Ordinal);
+
+    /// <summary>The host fails all running functions with this error, whichever of them has ended the language worker.</summary>
+    public static bool IsCrash(P.TaskFailureDetails error) => error.ErrorType.EndsWith(".WorkerProcessExitException", StringComparison.Ordinal);
+
+    /// <summary>Describes a turn that has met two crashes. The cause of the error has the worker's output, which can contain payloads.</summary>
+    public static string DescribeCrash(P.TaskFailureDetails error) =>
+        $"The language worker has crashed twice during this turn: {error.ErrorMessage}. The cause is this orchestrator, or another "
+        + "function that ran at the same time. See the host's log.";
 }

@@ -11,7 +11,11 @@ namespace Durahub.DurableTask.Conversion;
 /// <param name="Activities">The activities of all generations.</param>
 /// <param name="Messages">The messages of all generations to other instances.</param>
 internal sealed record TurnOutcome(
-    OrchestrationRuntimeState First, OrchestrationRuntimeState Last, IList<TaskMessage> Activities, IList<TaskMessage> Messages);
+    OrchestrationRuntimeState First, OrchestrationRuntimeState Last, IList<TaskMessage> Activities, IList<TaskMessage> Messages)
+{
+    /// <summary>Replaces a misleading message of the orchestration's failure. The type stays, because a hold depends on it.</summary>
+    public string? ErrorMessage { get; init; }
+}
 
 /// <summary>
 /// Recovers the actions of a turn. DTFx has already made history events and messages of them, but the server writes the
@@ -176,7 +180,9 @@ internal static class TurnActions
         FailureDetails? ofChild = end.FailureDetails?.ErrorType == typeof(SubOrchestrationFailedException).FullName
             ? outcome.First.Events.OfType<SubOrchestrationInstanceFailedEvent>().LastOrDefault(it => it.Reason == end.Result)?.FailureDetails
             : null;
-        var failure = new Failure(end.Result, details, end.FailureDetails) { AddedCause = ofChild };
-        return new() { OrchestrationStatus = P.OrchestrationStatus.Failed, FailureDetails = failure.ToProto(limit, cause) };
+        P.TaskFailureDetails failure = new Failure(outcome.ErrorMessage ?? end.Result, details, end.FailureDetails) { AddedCause = ofChild }
+            .ToProto(limit, cause);
+        failure.ErrorMessage = outcome.ErrorMessage ?? failure.ErrorMessage;
+        return new() { OrchestrationStatus = P.OrchestrationStatus.Failed, FailureDetails = failure };
     }
 }
