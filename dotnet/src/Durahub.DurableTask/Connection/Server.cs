@@ -79,7 +79,18 @@ internal sealed class Server : IDisposable
     public async Task GreetAsync(CancellationToken cancellation)
     {
         using AsyncUnaryCall<Empty> call = Rpc.HelloAsync(new Empty(), Attempt(cancellation));
-        await call.ConfigureAwait(false);
+        try
+        {
+            await call.ConfigureAwait(false);
+        }
+        catch (RpcException error) when (error.StatusCode == StatusCode.Unimplemented)
+        {
+            // Each server knows this call. gRPC has this code for HTTP 404, with which a proxy answers while it has no route.
+            throw new RpcException(new Status(
+                StatusCode.Unavailable,
+                $"the answer does not come from Durahub: {error.Status.Detail.TrimEnd('.')}. Check Endpoint, and the route of a proxy."));
+        }
+
         Metadata headers = await call.ResponseHeadersAsync.ConfigureAwait(false);
         if (headers.GetValue("durahub-extensions") is null)
         {
