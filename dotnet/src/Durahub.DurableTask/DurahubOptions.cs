@@ -59,7 +59,7 @@ public sealed class DurahubOptions
 
     /// <summary>
     /// How long a client call, or the start of a worker, is repeated while the server is unavailable. A running worker
-    /// never gives up, nor does the worker of a Functions host.
+    /// never gives up. Nor does the worker of a Functions host, whose start waits only for a few seconds.
     /// </summary>
     public TimeSpan RetryTimeout { get; set; } = TimeSpan.FromSeconds(30);
 

@@ -100,7 +100,7 @@ public sealed partial class DurahubOrchestrationService : IEntityOrchestrationSe
     internal AppFormat? AppFormat { get; init; }
 
     /// <summary>
-    /// Whether the start of the worker succeeds during an outage, after <see cref="DurahubOptions.RetryTimeout"/>. A Functions
+    /// Whether the start of the worker succeeds during an outage, after a short wait. A Functions
     /// host would repeat a failed start with pauses of up to two minutes, and the server does not wait so long for its names.
     /// </summary>
     internal bool StartsDuringOutage { get; init; }

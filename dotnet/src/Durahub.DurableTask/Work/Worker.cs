@@ -18,6 +18,12 @@ internal sealed class Worker : IDisposable
     /// </summary>
     private static readonly TimeSpan FirstItemDelay = TimeSpan.FromMilliseconds(500);
 
+    /// <summary>
+    /// A Functions host cannot stop before its start has ended, and does not tell an extension that it wants to. So its start
+    /// waits only for a short outage, such as the election of a leader.
+    /// </summary>
+    private static readonly TimeSpan HostStartTimeout = TimeSpan.FromSeconds(3);
+
     /// <summary>How long a stop tries to hand back its items. The server frees them itself when the connection ends.</summary>
     private static readonly TimeSpan HandBackTimeout = TimeSpan.FromSeconds(5);
 
@@ -69,15 +75,16 @@ internal sealed class Worker : IDisposable
     public Sessions Sessions { get; }
 
     /// <summary>Returns when the first stream is open.</summary>
-    /// <param name="startsDuringOutage">Whether it also returns after <see cref="DurahubOptions.RetryTimeout"/>, and does not throw.</param>
+    /// <param name="startsDuringOutage">Whether it also returns after a short wait, and does not throw.</param>
     public async Task StartAsync(bool startsDuringOutage)
     {
         var opened = new TaskCompletionSource(TaskCreationOptions.RunContinuationsAsynchronously);
+        TimeSpan timeout = startsDuringOutage && options.RetryTimeout > HostStartTimeout ? HostStartTimeout : options.RetryTimeout;
 
         // The stream outlives the caller, so it must not continue the caller's trace.
         using (ExecutionContext.SuppressFlow())
         {
-            receiving = Task.Run(() => stream.RunAsync(opened, options.RetryTimeout, startsDuringOutage, draining.Token));
+            receiving = Task.Run(() => stream.RunAsync(opened, timeout, startsDuringOutage, draining.Token));
         }
 
         await opened.Task.ConfigureAwait(false);

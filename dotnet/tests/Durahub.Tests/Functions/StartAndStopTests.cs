@@ -44,6 +44,16 @@ public sealed class StartAndStopTests
         await host.Process.LineAsync("Connected to");
     }
 
+    /// <summary>Like the real host, the test host sees the stop only after its start.</summary>
+    [Fact]
+    public async Task A_host_that_waits_for_the_server_stops_before_its_retry_timeout()
+    {
+        using var node = new Node();
+        using FunctionsHost host = FunctionsHost.Launch("in-process", node.ConnectionString(), ":storageProvider:retryTimeout=01:00:00");
+        await host.Process.LineAsync("The start waits");
+        await host.StopAsync();
+    }
+
     [Fact]
     public async Task A_host_that_has_never_connected_can_stop()
     {
