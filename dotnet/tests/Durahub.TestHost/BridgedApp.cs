@@ -30,11 +30,22 @@ public static class BridgedApp
     public static string Refund([OrchestrationTrigger] string history) =>
         Bridge.CallAsync(nameof(Refund), history).GetAwaiter().GetResult();
 
+    [FunctionName(nameof(UndoOrder))]
+    public static string UndoOrder([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(UndoOrder), history).GetAwaiter().GetResult();
+
     [FunctionName(nameof(Counter))]
     public static async Task<JObject> Counter([EntityTrigger] string batch) => (JObject)await CallAsync(nameof(Counter), batch);
 
     [FunctionName(nameof(Echo))]
     public static Task<JToken> Echo([ActivityTrigger] string input) => CallAsync(nameof(Echo), input);
+
+    /// <summary>The result of a charge and of its refund is the value that the app's code has received.</summary>
+    [FunctionName(nameof(Charge))]
+    public static Task<JToken> Charge([ActivityTrigger] string input) => Echo(input);
+
+    [FunctionName(nameof(RefundCharge))]
+    public static Task<JToken> RefundCharge([ActivityTrigger] string input) => Echo(input);
 
     [FunctionName(nameof(Flaky))]
     public static Task<JToken> Flaky([ActivityTrigger] string input)

@@ -5,6 +5,7 @@ import { basename, dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bugs, order } from "./bugs.mjs";
+import { undoOrder } from "./handler.mjs";
 import { runSteps } from "./interpreter.mjs";
 import { runOrder } from "./orders.mjs";
 
@@ -174,6 +175,10 @@ const scenarios = {
   *"child-crashes"(context, key) {
     return yield* caught(context.callSubOrchestrator("Scenario", { scenario: "crashes", key }, "child"));
   },
+  *charges(context, key) {
+    for (const payment of [key, "1234", { key, amount: 5 }]) yield context.callActivity("Charge", payment);
+    yield* scenarios.event(context);
+  },
   *newer(context, key) {
     return yield context.callActivity("Insure", key);
   },
@@ -254,6 +259,8 @@ df.app.orchestration("Order", function* ({ df: context }) {
 df.app.orchestration("Refund", function* ({ df: context }) {
   yield context.callActivity("Book", { order: context.getInput().instanceId, action: "refund" });
 });
+
+df.app.orchestration("UndoOrder", undoOrder);
 
 async function runClient(binding) {
   const input = df.input.durableClient();

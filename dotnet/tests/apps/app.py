@@ -11,6 +11,7 @@ from pathlib import Path
 import azure.durable_functions as df
 from azure.functions.durable_functions import ActivityTriggerConverter
 from azure.functions.meta import Datum
+from handler import undo_order
 from interpreter import run_steps
 from orders import run_order
 
@@ -107,6 +108,10 @@ def run(context, name, key):
         return (yield context.call_activity("Pay", {"account": key}))
     if name == "child-pays":
         return (yield context.task_all([context.call_sub_orchestrator("Scenario", {"scenario": "pays", "key": key})]))
+    if name == "charges":
+        for payment in (key, "1234", {"key": key, "amount": 5}):
+            yield context.call_activity("Charge", payment)
+        return (yield from run(context, "event", key))
     if name == "newer":
         return (yield context.call_activity("Insure", key))
     if name == "timers":
@@ -180,6 +185,9 @@ def order(context):
 @app.orchestration_trigger(context_name="context")
 def refund(context):
     yield context.call_activity("Book", {"order": context.get_input()["instanceId"], "action": "refund"})
+
+
+app.function_name("UndoOrder")(app.orchestration_trigger(context_name="context")(undo_order))
 
 
 async def run_client(binding):
