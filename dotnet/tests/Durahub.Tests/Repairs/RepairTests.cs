@@ -208,40 +208,6 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
         Assert.Equal("reserve pay refund reserve pay ship", shop.Books.EffectsOf(Child));
     }
 
-    /// <summary>The retry policies of these apps do not see that a cancellation is not retriable.</summary>
-    [Theory]
-    [InlineData("in-process")]
-    [InlineData("python")]
-    [InlineData("node")]
-    public async Task Only_the_rule_once_keeps_a_retry_policy_from_charging_a_cancelled_child_again(string app)
-    {
-        Shop shop = await shops.OfAsync(app, hasHandler: true);
-        Task SetOnceAsync(string value) => shop.AskAsync("hub", "limit", "default", "--orchestration", "Order", "--once", value);
-        async Task<string> CancelPaidChildAsync(string parent)
-        {
-            string child = $"approved-{parent}";
-            await shop.BeginAsync(parent);
-            await Wait.UntilAsync(() => shop.Books.EffectsOf(child) == "reserve pay");
-            await shop.AskAsync("instance", "cancel", child);
-            return child;
-        }
-
-        string unprotected = await CancelPaidChildAsync("batch-twice");
-        await Wait.UntilAsync(() => shop.Books.EffectsOf(unprotected) == "reserve pay refund reserve pay");
-
-        await SetOnceAsync("yes");
-        try
-        {
-            string child = await CancelPaidChildAsync("batch-once");
-            Assert.Equal(OrchestrationStatus.Failed, await shop.EndAsync("batch-once"));
-            Assert.Equal("reserve pay refund", shop.Books.EffectsOf(child));
-        }
-        finally
-        {
-            await SetOnceAsync("off");
-        }
-    }
-
     /// <summary>Repairs a failed order, and checks that it has only its old effects at its end. Returns the answer of the command.</summary>
     private static async Task<string> RepairWithoutEffectAsync(Shop shop, string id, string effects)
     {

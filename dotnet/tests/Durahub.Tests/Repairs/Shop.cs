@@ -1,16 +1,19 @@
+using System.Text.Json.Nodes;
 using DurableTask.Core;
 using Durahub.TestHost;
 using Durahub.Tests.Dtfx;
 using Durahub.Tests.Functions;
+using Newtonsoft.Json.Linq;
 
 namespace Durahub.Tests.Repairs;
 
-/// <summary>A server, and an app that runs <see cref="OrderProgram"/>. The app is "dtfx", or one of the test host.</summary>
+/// <summary>A server, and an app that runs <see cref="OrderProgram"/>. The app is "portable", "dtfx", or one of the test host.</summary>
 public sealed class Shop : IAsyncDisposable
 {
     private readonly Node node = new();
     private readonly DtfxApp dtfx;
     private FunctionsHost? host;
+    private PortableOrders? portable;
 
     private Shop()
     {
@@ -32,8 +35,13 @@ public sealed class Shop : IAsyncDisposable
         if (app == "dtfx")
         {
             shop.dtfx.Exactly("Order", async flow => await new DtfxOrder(flow).RunAsync());
+            shop.dtfx.Untyped("Refund", () => new DtfxRefund());
             shop.dtfx.Activity("Book", (Booking booking) => shop.Books.BookAsync(booking));
             await shop.dtfx.StartAsync();
+        }
+        else if (app == "portable")
+        {
+            shop.portable = await PortableOrders.StartAsync(shop.node.ConnectionString(), shop.Books);
         }
         else
         {
@@ -65,6 +73,32 @@ public sealed class Shop : IAsyncDisposable
 
     public async Task<OrchestrationStatus> EndAsync(string id) => (await dtfx.EndAsync(id)).OrchestrationStatus;
 
+    public Task<JsonNode> InstanceAsync(string id, string path = "") => node.RestAsync($"hubs/default/orchestrations/{id}{path}");
+
+    /// <summary>Restarts an instance with the app's own client, whose default counts for null. Returns whether the server has accepted that.</summary>
+    public async Task<bool> TryRestartAsync(string id, bool? withNewId)
+    {
+        if (host is not null)
+        {
+            string option = withNewId is null ? "" : $"?restartWithNewInstanceId={withNewId}";
+            FunctionsHost.Answer answer = await host.PostAsync($"instances/{id}/restart{option}");
+            Assert.True(answer.Code == 202 || IsRefusal($"{answer.Body}"), $"{answer}");
+            return answer.Code == 202;
+        }
+
+        try
+        {
+            await (portable?.Client.RestartAsync(id, withNewId ?? false) ?? dtfx.Durahub.RestartAsync(id, withNewId ?? false));
+            return true;
+        }
+        catch (Exception error) when (IsRefusal(error.ToString()))
+        {
+            return false;
+        }
+
+        static bool IsRefusal(string text) => text.Contains("cannot be restarted") || text.Contains("the rule once");
+    }
+
     /// <summary>Runs a command of <c>durahub</c>, which must succeed.</summary>
     public Task<string> AskAsync(params string[] command) => node.AskAsync(command);
 
@@ -79,7 +113,7 @@ public sealed class Shop : IAsyncDisposable
     public Task RunUntilIdleAsync() => node.RunUntilIdleAsync();
 
     public async Task<int> CountStepsAsync(string id, string kind, string state) =>
-        (await node.RestAsync($"hubs/default/orchestrations/{id}/steps"))["items"]!.AsArray()
+        (await InstanceAsync(id, "/steps"))["items"]!.AsArray()
             .Count(it => (string?)it!["kind"] == kind && (string?)it["state"] == state);
 
     public Task UntilStepsAsync(string id, int count, string kind, string state) =>
@@ -88,6 +122,7 @@ public sealed class Shop : IAsyncDisposable
     public async ValueTask DisposeAsync()
     {
         host?.Dispose();
+        await (portable?.DisposeAsync() ?? ValueTask.CompletedTask);
         await dtfx.DisposeAsync();
         node.Dispose();
     }
@@ -111,6 +146,12 @@ public sealed class Shop : IAsyncDisposable
         public Task InitializeAsync() => Task.CompletedTask;
 
         public Task DisposeAsync() => Task.WhenAll(shops.Values.Select(it => it.DisposeAsync().AsTask()));
+    }
+
+    private sealed class DtfxRefund : TaskOrchestration<string, JObject>
+    {
+        public override Task<string> RunTask(OrchestrationContext context, JObject input) =>
+            context.ScheduleTask<string>("Book", "", new Booking((string)input["instanceId"]!, "refund"));
     }
 
     private sealed class DtfxOrder(Flow flow) : OrderProgram(flow.Id)
