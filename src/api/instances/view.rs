@@ -133,7 +133,7 @@ pub(crate) struct Instance {
 impl Instance {
     /// The error with which it has failed, or is held.
     pub(crate) fn error(&self) -> Option<&Failure> {
-        self.failure.as_ref().or(self.hold.as_ref().map(|it| &it.failure))
+        self.failure.as_ref().or_else(|| self.hold.as_ref().map(|it| &it.failure))
     }
 
     /// The status for people. The protocol has no status for a cancel, so JSON and filters say `terminated` instead of

@@ -240,7 +240,7 @@ impl HubView {
         to: Option<&str>,
         options: &RepairOptions,
     ) -> Result<RepairPreview, Status> {
-        let to = to.or(options.to_end.then_some(""));
+        let to = to.or_else(|| options.to_end.then_some(""));
         let step = to.map(|to| step_of_reset(to, options.to_end)).transpose()?;
         let stored =
             self.api.complete_options(self.id, stored_options(options, step.is_some())?).await?;

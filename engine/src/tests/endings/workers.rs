@@ -63,7 +63,7 @@ impl EndingSimulation {
                 Command::HoldTurn(HoldTurn { turn, failure, is_bug: false })
             }
             2..5 if !self.is_draining && self.has(Feature::HeldBugs) => {
-                let failure = failure(*self.random.pick(&["KeyError", "TypeError"]), "");
+                let failure = failure(self.random.pick::<&str>(&["KeyError", "TypeError"]), "");
                 Command::HoldTurn(HoldTurn { turn, failure, is_bug: true })
             }
             _ => Command::CompleteTurn(CompleteTurn {
