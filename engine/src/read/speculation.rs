@@ -34,8 +34,10 @@ impl ExpectedEvent {
         if record.pending != 1 || record.is_suspended() || !record.accepts(Request::Turn) {
             return None;
         }
-        // A failure that the server retries causes no event.
-        let task = task(view, &item).filter(|_| command.retry_for.is_none())?;
+        // A failure that the server retries causes no event. Any other one must be stored before its turn returns, or the
+        // leader could take the step's error for a bug of the orchestrator, and hold the instance.
+        let task = task(view, &item)
+            .filter(|_| command.failure.is_none() && command.retry_for.is_none())?;
         let time = now.max(record.updated);
         Some(ExpectedEvent {
             time,

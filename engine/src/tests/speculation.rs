@@ -128,3 +128,11 @@ fn parallel_activities_have_no_speculative_turn() {
     let (partition, activity) = start(2);
     assert!(run_activity(&partition, &activity, 1).1.is_none());
 }
+
+#[test]
+fn a_failure_gets_no_speculative_turn() {
+    let (partition, activity) = start(1);
+    let failure = Some(wire::TaskFailureDetails::default());
+    let command = CompleteActivity { task: task_id(&activity), failure, ..Default::default() };
+    assert!(ExpectedEvent::of(&partition.rows, &command, partition.now).is_none());
+}
