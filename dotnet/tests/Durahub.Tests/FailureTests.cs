@@ -40,6 +40,18 @@ public sealed class FailureTests
     }
 
     [Fact]
+    public void A_Node_error_without_a_message_keeps_its_type()
+    {
+        var failure = new Failure("Activity function 'Pay' failed:  ", """
+            {"ClassName": "System.Exception", "Message": " ",
+             "InnerException": {"$type": "RpcException", "Message": "Result: Failure\nException: \nStack: CardDeclined\n    at pay (app.mjs:1:1)"}}
+            """, null);
+        var stored = failure.ToProto(limit: 1 << 20);
+        Assert.Equal(("CardDeclined", ""), (stored.ErrorType, stored.ErrorMessage));
+        Assert.Equal(failure, Failure.From(stored, isClassic: true));
+    }
+
+    [Fact]
     public void A_cause_from_the_message_does_not_reach_a_replay()
     {
         var failure = new Failure(

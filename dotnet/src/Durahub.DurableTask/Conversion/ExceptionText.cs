@@ -49,7 +49,7 @@ internal static partial class ExceptionText
 
         // Node has the type at the beginning of the stack, and Python at the beginning of the message.
         string type = error.Groups["type"].Value;
-        if (TypePrefix().Match(stack) is { Success: true } node && stack.AsSpan(node.Length).StartsWith(message))
+        if (TypeInStack().Match(stack) is { Success: true } node && stack.AsSpan(node.Length).StartsWith(message))
         {
             type = node.Groups["type"].Value;
         }
@@ -72,4 +72,8 @@ internal static partial class ExceptionText
 
     [GeneratedRegex(@"\A(?<type>[A-Za-z_][\w.]*): ")]
     private static partial Regex TypePrefix();
+
+    /// <summary>If the error has no message, the first frame follows its type.</summary>
+    [GeneratedRegex(@"\A(?<type>[A-Za-z_][\w.]*)(: |(?=\r?\n +at ))")]
+    private static partial Regex TypeInStack();
 }
