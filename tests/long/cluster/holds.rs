@@ -46,7 +46,7 @@ async fn holds_and_kept_generations_begin_after_the_previous_version() {
         "instance reset stopped --to-end --yes",
         "job create reset name:Loop --to-end --yes",
     ] {
-        assert!(expect(&cluster, 9, line).contains("needs a newer version on all nodes"), "{line}");
+        assert!(expect(&cluster, 4, line).contains("needs a newer version on all nodes"), "{line}");
     }
     expect(&cluster, 0, "hub health");
 
