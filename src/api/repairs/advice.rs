@@ -151,7 +151,7 @@ pub(crate) fn refusal(
             "its undoing was waived, by a person or by a rewind of its instance, so nothing may be undone; if due:yes still lists its handler, waive that".to_owned()
         }
         SkipReason::CopyOfHandler => {
-            "it belongs to an undoing, and its instance would not hear of a copy; restart it with its own id".to_owned()
+            "it belongs to an undoing, and its instance would not hear of a copy; repair the handler, or restart the handler with its own id".to_owned()
         }
         SkipReason::OutdatedHandler => {
             "the instance that it undoes may have run again, so it could undo steps of that run; if its steps are still right, \

@@ -8,8 +8,8 @@ use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
 use crate::engine::command::{RepairOptions, Restart, Start};
 use crate::engine::read::GetState;
-use crate::engine::repair::{GetRepair, Preview};
-use crate::engine::state::{HANDLER_TAG, SkippedInstance, is_entity};
+use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
+use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 const LOG_TARGET: &str = "durahub::api::restart";
@@ -83,22 +83,44 @@ impl Api {
         hub: HubId,
         request: &wire::CreateInstanceRequest,
     ) -> Result<(), Status> {
-        let (id, source) = (&request.instance_id, request.tags.get(SOURCE_TAG));
-        let is_handler = request.tags.contains_key(HANDLER_TAG);
-        if !(is_handler || source.is_some()) || !self.has_obstacles(hub) {
+        let (id, tags) = (&request.instance_id, &request.tags);
+        let (handled, source) = (tags.get(HANDLER_TAG), tags.get(SOURCE_TAG));
+        if handled.or(source).is_none() || !self.has_obstacles(hub) {
             return Ok(());
         }
-        let (original, is_copy) = match (Box::pin(self.record(hub, id)).await?, source) {
-            (None, Some(source)) => (source, true),
-            (Some(old), _) if is_handler && old.is_terminal() => (id, false),
+        let (original, preview) = match (Box::pin(self.record(hub, id)).await?, source, handled) {
+            (None, Some(source), _) => {
+                (source, Box::pin(self.check_restart(hub, source, true, false)).await)
+            }
+            (None, None, Some(handled)) => {
+                (id, Box::pin(self.check_purged_handler(hub, id, handled)).await)
+            }
+            (Some(old), _, Some(_)) if old.is_terminal() => {
+                (id, Box::pin(self.check_restart(hub, id, false, false)).await)
+            }
             _ => return Ok(()),
         };
-        let preview = match Box::pin(self.check_restart(hub, original, is_copy, false)).await {
+        let preview = match preview {
             Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
             preview => preview?,
         };
         advice::refusal(&self.0.dispatch.hub_name(hub), original, Attempt::Restart, &preview)
             .map_or(Ok(()), |refusal| Err(ErrorReason::RepairRefused.error(refusal)))
+    }
+
+    /// After the purge of a handler, only its instance knows of the waiver.
+    async fn check_purged_handler(
+        &self,
+        hub: HubId,
+        id: &str,
+        handled: &str,
+    ) -> Result<Preview, Status> {
+        let mut preview = Preview::default();
+        let handler = self.record(hub, handled).await?.and_then(|it| it.handler);
+        preview.refusal = handler.filter(|it| it.instance == id && it.is_waived).map(|it| {
+            PreviewRefusal { instance: it.instance, reason: SkipReason::Waived, steps: Vec::new() }
+        });
+        Ok(preview)
     }
 
     /// Asks an orchestration and its descendants whether they may run again. Only the refusal of the preview has a meaning.

@@ -105,6 +105,8 @@ async fn a_restart_from_an_app_neither_pays_nor_refunds_twice() {
     let replace =
         format!("instance start Undo --id {handler} --replace failed --tag durahub.handler-of=a");
     line(&server, &replace).await.code(4).says("waived");
+    line(&server, &format!("instance purge {handler}")).await.code(0);
+    line(&server, &replace).await.code(4).says("waived");
     assert_eq!(restart_from_app(&server, "a", "copy").await, None);
 }
 
