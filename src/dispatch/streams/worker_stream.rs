@@ -289,7 +289,8 @@ impl WorkerStream {
             self.is_ended_here = true;
             return Poll::Ready(Err(NodeStopping));
         }
-        if self.ping.as_mut().poll(cx).is_ready() {
+        // A timer that is already due can still be pending for a millisecond, in which an item would overtake the first ping.
+        if self.ping.deadline() <= now || self.ping.as_mut().poll(cx).is_ready() {
             self.ping.as_mut().reset(next_ping);
             // After a reset, the timer must be polled once. Otherwise it does not wake this task.
             let _ = self.ping.as_mut().poll(cx);
