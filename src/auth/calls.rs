@@ -211,7 +211,7 @@ const SERVED: &[CallRule] = &[
     call("/durahub.v1.InstanceService/ListExecutions", Requirement::Read),
     call("/durahub.v1.InstanceService/PreviewRepair", Requirement::Read),
     call("/durahub.v1.InstanceControlService/PreviewStep", Requirement::Read),
-    call("/durahub.v1.InstanceControlService/GetHeldTurn", Requirement::Read),
+    call("/durahub.v1.HoldService/GetHeldTurn", Requirement::Read),
     action("/durahub.v1.InstanceControlService/CancelInstance", Requirement::Contribute),
     action("/durahub.v1.InstanceService/ResetInstance", Requirement::Contribute),
     action("/durahub.v1.InstanceService/ControlStep", Requirement::Contribute),

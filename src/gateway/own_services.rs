@@ -7,6 +7,7 @@ use durahub_proto::own;
 use durahub_proto::own::entity_repair_service_server::EntityRepairService;
 use durahub_proto::own::entity_service_server::EntityService;
 use durahub_proto::own::handler_service_server::HandlerService;
+use durahub_proto::own::hold_service_server::HoldService;
 use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::retry_service_server::RetryService;
@@ -333,14 +334,6 @@ impl InstanceControlService for OwnServices {
         self.respond_with_json(&reservation, preview).await
     }
 
-    async fn get_held_turn(
-        &self,
-        request: Request<own::GetHeldTurnRequest>,
-    ) -> RpcResult<own::GetHeldTurnResponse> {
-        let (hub, message, reservation) = self.view(request).await?;
-        hub.held_turn(&message.instance_id, &reservation).boxed().await
-    }
-
     async fn cancel_instance(
         &self,
         request: Request<own::CancelInstanceRequest>,
@@ -351,6 +344,17 @@ impl InstanceControlService for OwnServices {
         };
         let Done { warnings, no_effect, .. } = self.apply(request, describe).await?.1;
         Ok(Response::new(own::CancelInstanceResponse { warnings, was_over: no_effect.is_some() }))
+    }
+}
+
+#[tonic::async_trait]
+impl HoldService for OwnServices {
+    async fn get_held_turn(
+        &self,
+        request: Request<own::GetHeldTurnRequest>,
+    ) -> RpcResult<own::GetHeldTurnResponse> {
+        let (hub, message, reservation) = self.view(request).await?;
+        hub.held_turn(&message.instance_id, &reservation).boxed().await
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use durahub_proto::own::entity_repair_service_server::EntityRepairServiceServer;
 use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::handler_service_server::HandlerServiceServer;
+use durahub_proto::own::hold_service_server::HoldServiceServer;
 use durahub_proto::own::instance_control_service_server::InstanceControlServiceServer;
 use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
@@ -120,6 +121,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         InstanceControlServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let handlers = HandlerServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let holds = HoldServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let families = RepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let retries = RetryServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
@@ -130,6 +132,7 @@ pub(crate) fn routes(api: Api) -> Routes {
         .add_service(files)
         .add_service(health)
         .add_service(handlers)
+        .add_service(holds)
         .add_service(families)
         .add_service(retries)
         .add_service(instances)

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
+use durahub_proto::own::hold_service_client::HoldServiceClient;
 use durahub_proto::{own, wire};
 
 use super::scheduler::Scheduler;
@@ -81,8 +81,8 @@ impl Checker {
     /// No history has the events of this turn, so code that still has the bug fits the history.
     async fn check_held_turn(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
         let request = own::GetHeldTurnRequest { instance_id: instance.instance_id.clone() };
-        let mut client = InstanceControlServiceClient::new(self.connection.clone())
-            .max_decoding_message_size(MAX_MESSAGE);
+        let mut client =
+            HoldServiceClient::new(self.connection.clone()).max_decoding_message_size(MAX_MESSAGE);
         let turn = client.get_held_turn(request).await.map_err(Failure::from)?.into_inner();
         let events = self.read_history(&instance.instance_id, Some(turn.execution_id)).await?;
         if instance.status() == own::InstanceStatus::Suspended {

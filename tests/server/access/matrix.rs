@@ -34,7 +34,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.InstanceService/PreviewRepair",
             "/durahub.v1.RepairService/PlanRepair",
             "/durahub.v1.InstanceControlService/PreviewStep",
-            "/durahub.v1.InstanceControlService/GetHeldTurn",
+            "/durahub.v1.HoldService/GetHeldTurn",
             "/durahub.v1.EntityService/ListEntityLocks",
             "/durahub.v1.TaskHubService/ListLimits",
             "/durahub.v1.TaskHubService/PreviewSettings",
