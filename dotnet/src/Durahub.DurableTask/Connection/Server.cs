@@ -63,7 +63,8 @@ internal sealed class Server : IDisposable
     /// <summary>Whether a call can succeed later, without any change by an operator.</summary>
     public static bool IsTransient(RpcException error) => error.StatusCode
         is StatusCode.Unavailable or StatusCode.Unknown or StatusCode.DeadlineExceeded or StatusCode.Cancelled
-        || (error.StatusCode == StatusCode.Internal && error.Status.DebugException is not null);
+        || (error.StatusCode == StatusCode.Internal && error.Status.DebugException is not null)
+        || HasNoRoute(error);
 
     /// <summary>The pause that a busy server asks for. It has not executed the call.</summary>
     public static TimeSpan? Pushback(RpcException error) => error.StatusCode == StatusCode.ResourceExhausted
@@ -79,18 +80,7 @@ internal sealed class Server : IDisposable
     public async Task GreetAsync(CancellationToken cancellation)
     {
         using AsyncUnaryCall<Empty> call = Rpc.HelloAsync(new Empty(), Attempt(cancellation));
-        try
-        {
-            await call.ConfigureAwait(false);
-        }
-        catch (RpcException error) when (error.StatusCode == StatusCode.Unimplemented)
-        {
-            // Each server knows this call. gRPC has this code for HTTP 404, with which a proxy answers while it has no route.
-            throw new RpcException(new Status(
-                StatusCode.Unavailable,
-                $"the answer does not come from Durahub: {error.Status.Detail.TrimEnd('.')}. Check Endpoint, and the route of a proxy."));
-        }
-
+        await call.ConfigureAwait(false);
         Metadata headers = await call.ResponseHeadersAsync.ConfigureAwait(false);
         if (headers.GetValue("durahub-extensions") is null)
         {
@@ -186,6 +176,8 @@ internal sealed class Server : IDisposable
             { DebugException: { } broken } =>
                 $"the connection has failed: {broken.GetBaseException().Message.TrimEnd('.')}. If this is the first "
                 + "connection, check that Endpoint names the gRPC port, and that https:// is right." + certificateHint,
+            _ when HasNoRoute(error) =>
+                $"the call has reached no server that knows it: {detail}. Check Endpoint, and the route of a proxy.",
             { StatusCode: StatusCode.Unauthenticated } =>
                 $"the server has refused the credentials: {detail}. Check Token, TokenFile or CertFile.",
             { StatusCode: StatusCode.PermissionDenied } =>
@@ -196,9 +188,12 @@ internal sealed class Server : IDisposable
 
     public void Dispose() => channel.Dispose();
 
-    /// <summary>The code alone does not tell, because it may come from a proxy (R10.7).</summary>
+    /// <summary>The code <c>UNAVAILABLE</c> alone does not tell, because it may come from a proxy (R10.7).</summary>
     public static bool IsNotExecuted(RpcException error) =>
-        error.Status.DebugException is NotSentException || error.Trailers.Get("durahub-not-executed") is not null;
+        error.Status.DebugException is NotSentException || error.Trailers.Get("durahub-not-executed") is not null || HasNoRoute(error);
+
+    /// <summary>Each server knows the calls of this package. But a proxy without a route answers 404, for which gRPC has this code.</summary>
+    private static bool HasNoRoute(RpcException error) => error.StatusCode == StatusCode.Unimplemented;
 
     private async Task<T> RepeatAsync<T>(
         Repeat repeat, Func<CallOptions, Task<T>> call, CancellationToken cancellation, Action<string>? report = null)

@@ -104,6 +104,29 @@ public sealed class IncidentTests : IAsyncLifetime
     }
 
     [Fact]
+    public async Task A_result_a_start_and_a_wait_outlast_the_404_of_a_proxy()
+    {
+        await using DtfxApp app = await StartAsync(node.Endpoint);
+        app.Orchestration("Later", _ => Task.FromResult(2));
+        await BlockAsync(app);
+        node.Kill();
+        Task<string> output;
+        Task start;
+        await using (ProxyWithoutRoutes proxy = await ProxyWithoutRoutes.StartAsync(node))
+        {
+            release.SetResult(7);
+            (output, start) = (app.OutputAsync("Blocked"), app.BeginAsync("Later"));
+            await proxy.UntilRefusedAsync("CompleteActivityTask");
+            await proxy.UntilRefusedAsync("StartInstance");
+            await proxy.UntilRefusedAsync("WaitForInstanceCompletion");
+        }
+
+        await node.RestartAsync();
+        await start;
+        Assert.Equal(("7", "2", 1), (await output, await app.OutputAsync("Later"), runs.Count));
+    }
+
+    [Fact]
     public async Task A_start_and_an_event_whose_answers_are_lost_count_once()
     {
         using var wire = new Wire(node);

@@ -1,10 +1,5 @@
-using System.Net;
 using DurableTask.Core.Entities;
 using Durahub.DurableTask;
-using Microsoft.AspNetCore.Builder;
-using Microsoft.AspNetCore.Hosting;
-using Microsoft.AspNetCore.Server.Kestrel.Core;
-using Microsoft.Extensions.Logging;
 
 namespace Durahub.Tests.Functions;
 
@@ -31,15 +26,11 @@ public sealed class StartAndStopTests
     public async Task A_host_that_starts_while_a_proxy_answers_404_connects_when_the_server_is_back()
     {
         using var node = new Node();
-        WebApplicationBuilder builder = WebApplication.CreateSlimBuilder();
-        builder.Logging.ClearProviders();
-        builder.WebHost.ConfigureKestrel(it => it.Listen(IPAddress.Loopback, node.Port, port => port.Protocols = HttpProtocols.Http2));
-        await using WebApplication withoutRoutes = builder.Build();
-        await withoutRoutes.StartAsync();
+        ProxyWithoutRoutes proxy = await ProxyWithoutRoutes.StartAsync(node);
         using FunctionsHost host = await FunctionsHost.StartAsync("in-process", node.ConnectionString(), ":storageProvider:retryTimeout=00:00:00");
         Assert.Contains("404. Check Endpoint", await host.Process.LineAsync("gets no work, and keeps trying"));
 
-        await withoutRoutes.StopAsync();
+        await proxy.DisposeAsync();
         await node.RunAsync("--ephemeral");
         await host.Process.LineAsync("Connected to");
     }
