@@ -155,7 +155,7 @@ pub(crate) fn refusal(
         }
         SkipReason::OutdatedHandler => {
             "the instance that it undoes may have run again, so it could undo steps of that run; if its steps are still right, \
-             add --undo-anyway, and otherwise waive the handler"
+             rewind, reset or restart it with --undo-anyway, and otherwise waive it"
                 .to_owned()
         }
         SkipReason::RunsOnce => format!(
