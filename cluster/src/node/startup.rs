@@ -166,13 +166,13 @@ mod tests {
     use super::*;
     use crate::store::WriteBatch;
     use crate::store::disk::DatabaseOptions;
-    use crate::store::sled::SledEngine;
+    use crate::store::sled;
 
     #[tokio::test]
     async fn log_of_an_older_version_moves_out_of_the_database() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-        let open_database = || SledEngine::open(dir.path(), DatabaseOptions::for_test(2)).unwrap();
+        let open_database = || sled::open(dir.path(), DatabaseOptions::for_test(2)).unwrap();
         let record = |index: u64| (keys::record(1, index), Some(vec![index as u8; 4000]));
         let mut log: WriteBatch = (0..2500).map(record).collect();
         log.push((keys::pointer(keys::VOTE, 1), Some(b"vote".to_vec())));

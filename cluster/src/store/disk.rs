@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::cold::{ColdOptions, ColdTier};
 use super::segments::{SEGMENT_BYTES, SegmentLog};
-use super::sled::SledEngine;
 use super::space::DiskSpace;
 use super::state::erase::erase_range;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys, with_remedy};
@@ -93,7 +92,7 @@ fn open_database(folder: &Path, options: DatabaseOptions) -> io::Result<Box<dyn 
     if crate::testing::simulated_host().is_some() {
         return Ok(Box::new(super::journal::JournalEngine::open(folder, options)?));
     }
-    Ok(Box::new(SledEngine::open(folder, options)?))
+    super::sled::open(folder, options)
 }
 
 fn segment_bytes() -> usize {

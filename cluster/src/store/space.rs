@@ -94,7 +94,9 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     fn try_begin_write(&self) -> Option<WriteSlot>;
 
     /// Returns false if the deletion of surplus chunks would fill the disk.
-    fn may_delete_chunks(&self) -> bool;
+    fn may_delete_chunks(&self) -> bool {
+        true
+    }
 
     /// Adapts the reserve to the rows. See [`Reserve::resize`](super::reserve::Reserve::resize).
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()>;
@@ -113,16 +115,20 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     fn compact_all(&self) -> io::Result<()>;
 
     /// Whether rows are in the layout of format 3 and older.
-    fn has_shared_database(&self) -> bool;
+    fn has_shared_database(&self) -> bool {
+        false
+    }
 
     /// Allows a compaction to replace the shared database. Older versions cannot open the folder afterwards.
-    fn allow_split(&self);
+    fn allow_split(&self) {}
 
     /// Returns the reason why the engine cannot compact all rows now, and the remedy.
     fn obstacle(&self) -> Option<String>;
 
     /// Returns the reason why further deletions would fill the disk, and the remedy.
-    fn deletion_obstacle(&self) -> Option<String>;
+    fn deletion_obstacle(&self) -> Option<String> {
+        None
+    }
 
     /// Ends a running compaction and all waits for one, because the node stops.
     fn stop(&self);

@@ -5,7 +5,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::SledEngine;
-use super::database::Sharing;
 use super::folders::shard_of;
 use crate::store::KeySpace;
 use crate::store::cold::ColdGroup;
@@ -50,7 +49,7 @@ impl SledEngine {
     pub(super) fn are_moves_late(&self) -> bool {
         let mut groups = self.cold.groups().iter().filter(|it| it.rows().run_count() > 0);
         groups.any(|group| {
-            let usage = self.usage(shard_of(group.number()), Sharing::OneShard);
+            let usage = self.usage(shard_of(group.number()));
             usage.is_some_and(|it| it.is_move_late())
         })
     }

@@ -18,7 +18,7 @@ use sled::Db;
 
 use super::blobs::Blobs;
 use super::folders::ROWS;
-use super::table::Table;
+use super::table::{Table, TreeTable};
 use super::tree::to_io;
 use crate::store::files::{self, sync_dir};
 use crate::store::{KeySpace, damaged, with_remedy};
@@ -37,9 +37,11 @@ pub(super) enum Sharing {
     AllShards,
 }
 
+pub(super) type Tables = BTreeMap<KeySpace, Arc<dyn Table>>;
+
 pub(super) struct Database {
     db: Db,
-    tables: BTreeMap<KeySpace, Arc<Table>>,
+    tables: Tables,
     folder: PathBuf,
     file: File,
     blobs: Arc<Blobs>,
@@ -53,12 +55,22 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database in `folder`, and syncs it.
-    pub(super) fn open(
+    /// Opens or creates the database of a shard in `folder`, and syncs it.
+    pub(super) fn open(folder: &Path, spaces: &[KeySpace], cache_bytes: u64) -> io::Result<Self> {
+        Self::open_with(folder, cache_bytes, Sharing::OneShard, |db| {
+            let mut tables = Tables::new();
+            for space in spaces {
+                tables.insert(*space, Arc::new(TreeTable::open(db, *space)?));
+            }
+            Ok(tables)
+        })
+    }
+
+    pub(super) fn open_with(
         folder: &Path,
-        spaces: impl Iterator<Item = KeySpace>,
         cache_bytes: u64,
         sharing: Sharing,
+        open_tables: impl FnOnce(&Db) -> io::Result<Tables>,
     ) -> io::Result<Self> {
         // Windows cannot lock a file that is open only for appends.
         let file =
@@ -83,8 +95,7 @@ impl Database {
             }
             opened => opened?,
         };
-        let open_table = |space| Ok((space, Arc::new(Table::open(&db, space)?)));
-        let tables = spaces.map(open_table).collect::<io::Result<_>>()?;
+        let tables = open_tables(&db)?;
         db.flush().map_err(to_io)?;
         file.sync_all()?;
         sync_dir(folder)?;
@@ -94,24 +105,9 @@ impl Database {
         Ok(Self { db, tables, folder, file, blobs, _before_sync, sharing, writes, synced })
     }
 
-    pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<Table>> {
+    pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<dyn Table>> {
         let table = self.tables.get(&space);
         table.ok_or_else(|| io::Error::other(format!("{space:?} does not exist in this database")))
-    }
-
-    /// Freezes a table, unless a write interferes. The result of `block_writes` must exclude all writes to the table.
-    pub(super) fn try_freeze<Guard>(
-        &self,
-        table: &Table,
-        block_writes: impl FnOnce() -> Guard,
-    ) -> io::Result<()> {
-        let writes = self.writes.load(Ordering::Acquire);
-        let blocks = table.read_blocks()?;
-        let _blocked = block_writes();
-        if self.writes.load(Ordering::Acquire) == writes {
-            table.freeze(&self.db, blocks)?;
-        }
-        Ok(())
     }
 
     /// Must be called after each write to a table. Otherwise the next sync may do nothing.
@@ -195,7 +191,7 @@ mod tests {
     const STATE: KeySpace = KeySpace::State(0);
 
     fn open(folder: &Path) -> Database {
-        Database::open(folder, [STATE].into_iter(), 16 << 20, Sharing::OneShard).unwrap()
+        Database::open(folder, &[STATE], 16 << 20).unwrap()
     }
 
     fn put(database: &Database, key: u32) {

@@ -2,25 +2,25 @@
 //!
 //! sled seldom returns free space to the disk. So the node copies the rows into a new database when much of a file is
 //! unused. The rows are divided into shards by their group, and each shard has its own database. A copy then needs
-//! space for one shard only. Data folders of format 3 and older have one shared database, which the node splits.
+//! space for one shard only.
 //!
 //! - [`database`]: one open sled database;
 //! - [`blobs`]: syncs the files of large pages;
 //! - [`table`]: the rows of one key space in a database;
-//! - [`frozen`]: lets a table delete rows with almost no disk space;
 //! - [`tree`]: reads a sled tree;
 //! - [`folders`]: the folders of the databases, and which of them are current;
 //! - [`usage`]: decides when a shard is compacted;
 //! - [`compaction`]: copies the rows of a shard into a new database;
 //! - [`cold_space`]: runs the merges of the cold files;
-//! - [`space`]: keeps the disk from filling up.
+//! - [`space`]: keeps the disk from filling up;
+//! - [`legacy`]: the shared database of format 3 and older, until the node has split it.
 
 mod blobs;
 mod cold_space;
 mod compaction;
 mod database;
 pub(crate) mod folders;
-mod frozen;
+mod legacy;
 mod snapshot_space;
 mod space;
 mod table;
@@ -70,25 +70,50 @@ struct Shard {
     changed: Mutex<Option<BTreeSet<(KeySpace, Vec<u8>)>>>,
 }
 
+/// Opens or creates the databases in a data folder.
+pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Box<dyn KeyValueEngine>> {
+    let folders = Folders::open(&data.join(DATABASE_FOLDER), options.groups)?;
+    Ok(match folders.shared() {
+        Some(shared) => Box::new(legacy::SharedEngine::open(data, options, folders, &shared)?),
+        None => Box::new(SledEngine::with_folders(data, options, folders, None)?),
+    })
+}
+
+/// The key spaces of a node with this number of groups.
+fn spaces(groups: u32) -> impl Iterator<Item = KeySpace> {
+    std::iter::once(KeySpace::Log).chain((0..groups).map(KeySpace::State))
+}
+
+/// The part of the cache that the databases get. The rest is for cold files.
+fn database_cache_bytes(data: &Path, options: DatabaseOptions) -> u64 {
+    let has_cold_rows = !options.cold.tables.is_empty() || data.join(COLD_FOLDER).exists();
+    options.cache_bytes / if has_cold_rows { 2 } else { 1 }
+}
+
 impl SledEngine {
-    /// Opens or creates the databases in a data folder.
+    #[cfg(test)]
     pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let folders = Folders::open(&data.join(DATABASE_FOLDER), options.groups)?;
+        Self::with_folders(data, options, folders, None)
+    }
+
+    /// The shards without a folder get the database `shared`.
+    fn with_folders(
+        data: &Path,
+        options: DatabaseOptions,
+        folders: Folders,
+        shared: Option<&Arc<Database>>,
+    ) -> io::Result<Self> {
         let (groups, cold_folder) = (options.groups, data.join(COLD_FOLDER));
-        let folders = Folders::open(&data.join(DATABASE_FOLDER), groups)?;
-        let has_cold_rows = !options.cold.tables.is_empty() || cold_folder.exists();
-        let cache_bytes = options.cache_bytes / if has_cold_rows { 2 } else { 1 };
-        let spaces = || std::iter::once(KeySpace::Log).chain((0..groups).map(KeySpace::State));
-        let open_shared =
-            |folder| Database::open(folder, spaces(), cache_bytes, Sharing::AllShards);
-        let shared = folders.shared().as_deref().map(open_shared).transpose()?.map(Arc::new);
+        let cache_bytes = database_cache_bytes(data, options);
         let count = shard_count(groups);
         let open_shard = |number: usize| {
             // The metadata group has few rows.
             let cache_share = if number == 0 { 32 } else { count as u64 - 1 };
             let mut shard = Shard {
-                spaces: spaces().filter(|space| space.shard() == number).collect(),
+                spaces: spaces(groups).filter(|space| space.shard() == number).collect(),
                 cache_bytes: cache_bytes / cache_share,
-                database: RwLock::new(shared.clone()),
+                database: RwLock::new(shared.cloned()),
                 changed: Mutex::default(),
             };
             if let Some(folder) = folders.own(number) {
@@ -128,11 +153,16 @@ impl SledEngine {
 
 impl Shard {
     fn open_database(&self, folder: &Path) -> io::Result<Database> {
-        Database::open(folder, self.spaces.iter().copied(), self.cache_bytes, Sharing::OneShard)
+        Database::open(folder, &self.spaces, self.cache_bytes)
     }
 
     fn with_database<T>(&self, f: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
         f(self.database.read().as_deref().ok_or_else(closed)?)
+    }
+
+    /// The size of the database, if it has this sharing.
+    fn file_bytes_if(&self, sharing: Sharing) -> Option<u64> {
+        self.database.read().as_ref().filter(|it| it.sharing == sharing).map(|it| it.size())
     }
 }
 
@@ -171,7 +201,7 @@ impl KeyValueEngine for SledEngine {
             let scan = self.cold.group(space).and_then(|cold| cold.begin_scan(from, to));
             Ok((Arc::clone(database.table(space)?), scan))
         })?;
-        let Some(mut scan) = scan else { return scan_table(&table, from, to, visit) };
+        let Some(mut scan) = scan else { return scan_table(&*table, from, to, visit) };
         let mut next = Some(from.to_vec());
         while let Some(from) = next {
             next = scan.visit_from(&from, table.rows(&from, Some(to)), visit)?;
@@ -181,7 +211,7 @@ impl KeyValueEngine for SledEngine {
 
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         let table = self.shard(space)?.with_database(|database| database.table(space).cloned())?;
-        scan_table(&table, &[], keys::STATE_END, visit)
+        scan_table(&*table, &[], keys::STATE_END, visit)
     }
 
     fn write(&self, space: KeySpace, mut batch: WriteBatch) -> io::Result<()> {
@@ -233,7 +263,7 @@ impl KeyValueEngine for SledEngine {
     }
 }
 
-fn scan_table(table: &Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
+fn scan_table(table: &dyn Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
     for row in table.rows(from, Some(to)) {
         let (key, value) = row?;
         if visit(&key, &value)?.is_break() {

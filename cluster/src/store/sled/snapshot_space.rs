@@ -8,7 +8,6 @@ use std::ops::ControlFlow;
 
 use super::SledEngine;
 use super::compaction::CopyOptions;
-use super::database::Sharing;
 use super::folders::shard_of;
 use super::space::rows_of;
 use super::usage::{SizeHistory, Usage, copy_bytes};
@@ -35,7 +34,7 @@ impl SledEngine {
 
     /// The largest growth of the database while `rows` replace the hot rows of a group.
     fn database_growth(&self, group: u32, rows: RowTotals) -> u64 {
-        let Some(shard) = self.usage(shard_of(group), Sharing::OneShard) else {
+        let Some(shard) = self.usage(shard_of(group)) else {
             // A shared database returns no space.
             return copy_bytes(rows);
         };
@@ -74,7 +73,7 @@ impl SnapshotSpace for SledEngine {
 
     fn make_room(&self, group: u32) -> io::Result<()> {
         let (shard, (_, rows)) = (shard_of(group), *self.space.snapshot.lock());
-        let Some(usage) = self.usage(shard, Sharing::OneShard) else { return Ok(()) };
+        let Some(usage) = self.usage(shard) else { return Ok(()) };
         let is_ample = copy_bytes(rows) + usage.file_bytes <= self.snapshot_budget() / 2;
         if is_ample || self.has_no_rows(group) {
             return Ok(());

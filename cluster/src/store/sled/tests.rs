@@ -1,4 +1,4 @@
-//! Tests of the compaction, and of the split of a shared database.
+//! Tests of the compaction.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -7,18 +7,18 @@ use super::compaction::CopyOptions;
 use super::*;
 use crate::store::reserve::Disk;
 use crate::store::space::{RowTotals, Urgency};
-use crate::wait::{blocking, received, until};
 
-const STATE: KeySpace = KeySpace::State(1);
-const UNBOUNDED: CopyOptions = CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
+pub(super) const STATE: KeySpace = KeySpace::State(1);
+pub(super) const UNBOUNDED: CopyOptions =
+    CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
 
-type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(path: &Path) -> SledEngine {
     SledEngine::open(path, DatabaseOptions::for_test(3)).unwrap()
 }
 
-fn rows(engine: &SledEngine, space: KeySpace) -> Rows {
+pub(super) fn rows(engine: &dyn KeyValueEngine, space: KeySpace) -> Rows {
     let mut rows = Rows::new();
     let visit = &mut |key: &[u8], value: &[u8]| {
         rows.insert(key.to_vec(), value.to_vec());
@@ -28,8 +28,15 @@ fn rows(engine: &SledEngine, space: KeySpace) -> Rows {
     rows
 }
 
-/// Writes 40,000 rows, deletes all but 400 of them, and opens the engine again.
 fn engine_with_few_live_rows(path: &Path) -> SledEngine {
+    with_few_live_rows(path, open)
+}
+
+/// Writes 40,000 rows, deletes all but 400 of them, and opens the engine again.
+pub(super) fn with_few_live_rows<E: KeyValueEngine + DiskSpace>(
+    path: &Path,
+    open: fn(&Path) -> E,
+) -> E {
     let engine = open(path);
     let key = |number: u32| number.to_be_bytes().to_vec();
     for from in (0..40_000).step_by(1000) {
@@ -49,7 +56,11 @@ fn engine_with_few_live_rows(path: &Path) -> SledEngine {
 }
 
 /// Runs `compact` while another thread changes rows. Then checks the rows, also after a restart.
-fn compact_while_rows_change(path: &Path, engine: &SledEngine, compact: impl FnOnce()) {
+pub(super) fn compact_while_rows_change(
+    path: &Path,
+    engine: &dyn KeyValueEngine,
+    compact: impl FnOnce(),
+) {
     let mut expected = rows(engine, STATE);
     assert_eq!(expected.len(), 400);
     let done = AtomicBool::new(false);
@@ -77,9 +88,9 @@ fn compact_while_rows_change(path: &Path, engine: &SledEngine, compact: impl FnO
     });
     assert_eq!(rows(engine, STATE), expected);
     engine.close();
-    let engine = open(path);
-    assert_eq!(rows(&engine, STATE), expected);
-    assert_eq!(rows(&engine, KeySpace::State(2)).len(), 1);
+    let engine = super::open(path, DatabaseOptions::for_test(3)).unwrap();
+    assert_eq!(rows(&*engine, STATE), expected);
+    assert_eq!(rows(&*engine, KeySpace::State(2)).len(), 1);
     assert_eq!(std::fs::read_dir(path.join("sled")).unwrap().count(), 3);
 }
 
@@ -122,177 +133,6 @@ fn copy_of_small_and_large_rows_fits_into_its_estimate() {
     assert!(copy.size() < estimate + (3 << 20), "{} bytes, estimated {estimate}", copy.size());
     let copied = copy.table(STATE).unwrap().rows(&[], None).map(Result::unwrap);
     assert!(copied.map(|(key, value)| (key.to_vec(), value.to_vec())).eq(expected));
-}
-
-#[test]
-fn shared_database_is_split_only_when_that_is_allowed() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let engine = engine_with_few_live_rows(dir.path());
-    assert!(!engine.compact(Urgency::Short).unwrap());
-    engine.compact_all().unwrap();
-    assert!(engine.obstacle().unwrap().contains("finish the upgrade"));
-    assert!(!dir.path().join("sled/shard-1.1").exists());
-
-    // The process ends after the first shard.
-    engine.compact_shard(&mut engine.folders.lock(), 2, UNBOUNDED).unwrap().unwrap();
-    engine.close();
-    let engine = open(dir.path());
-    assert!(engine.has_shared_database());
-    engine.allow_split();
-    compact_while_rows_change(dir.path(), &engine, || {
-        assert!(engine.compact(Urgency::Busy).unwrap());
-        assert_eq!((engine.has_shared_database(), engine.obstacle()), (false, None));
-    });
-}
-
-fn is_frozen(engine: &SledEngine) -> bool {
-    engine.shards[1].with_database(|it| Ok(it.table(STATE)?.is_frozen())).unwrap()
-}
-
-#[test]
-fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let engine = engine_with_few_live_rows(dir.path());
-    let is_frozen_at = |urgency| !engine.compact(urgency).unwrap() && is_frozen(&engine);
-    // No disk has space for a copy of these rows.
-    engine.set_rows(1, RowTotals { keys: 400, bytes: 1 << 60 });
-    assert!(!is_frozen_at(Urgency::Short), "a rollback is still possible");
-    engine.allow_split();
-    assert!(!is_frozen_at(Urgency::Idle));
-    compact_while_rows_change(dir.path(), &engine, || {
-        assert!(is_frozen_at(Urgency::Short));
-        assert!(engine.try_begin_write().is_some());
-        engine.set_rows(1, RowTotals { keys: 400, bytes: 400 * 1004 });
-        assert!(engine.compact(Urgency::Short).unwrap());
-        assert!(!engine.has_shared_database());
-    });
-}
-
-#[test]
-fn writes_wait_while_the_tables_are_being_frozen() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let engine = open(dir.path());
-    let database = &engine.shards[1].database;
-    std::thread::scope(|scope| {
-        // The freeze cannot end while this reader exists.
-        let reader = database.read();
-        scope.spawn(|| engine.freeze().unwrap());
-        blocking(until("the freeze waits for the reader", async || database.is_locked_exclusive()));
-        let (answer, answers) = std::sync::mpsc::channel();
-        let engine = &engine;
-        scope.spawn(move || answer.send(engine.try_begin_write().is_some()));
-        assert!(!received("the write is refused", &answers));
-        drop(reader);
-    });
-    assert!(is_frozen(&engine) && engine.try_begin_write().is_some());
-}
-
-#[test]
-fn table_is_not_frozen_with_the_positions_from_before_a_write() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    let write = || engine.write(STATE, vec![(vec![1], Some(vec![1]))]).unwrap();
-    let database = engine.shards[1].database.read().clone().unwrap();
-    database.try_freeze(database.table(STATE).unwrap(), write).unwrap();
-    assert!(!is_frozen(&engine));
-}
-
-#[test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let (mut engine, mut random) = (open(dir.path()), fastrand::Rng::with_seed(1));
-    // Some keys are the beginning of others.
-    let key = |number: u32| number.to_string().into_bytes();
-    let mut expected: Rows =
-        (0..3000).filter(|it| it % 4 > 0).map(|it| (key(it), key(it))).collect();
-    let batch = expected.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-    engine.write(STATE, batch.collect()).unwrap();
-    engine.freeze().unwrap();
-    for round in 0..40 {
-        let count = if round % 10 == 9 { 1500 } else { 50 };
-        let change = |_| (key(random.u32(..3100)), (random.u8(..4) == 0).then(|| vec![round]));
-        let batch: WriteBatch = (0..count).map(change).collect();
-        for (key, value) in batch.clone() {
-            match value {
-                Some(value) => expected.insert(key, value),
-                None => expected.remove(&key),
-            };
-        }
-        engine.write(STATE, batch).unwrap();
-        if round % 3 == 0 {
-            engine.sync().unwrap();
-            engine.close();
-            engine = open(dir.path());
-        }
-        assert!(is_frozen(&engine));
-        assert_eq!(rows(&engine, STATE), expected, "round {round}");
-        for _ in 0..50 {
-            let (from, to) = (key(random.u32(..3100)), key(random.u32(..3100)));
-            assert_eq!(
-                engine.get(STATE, &from).unwrap().map(Vec::from).as_ref(),
-                expected.get(&from)
-            );
-            let keys = expected.keys().filter(|key| (&from..&to).contains(key)).take(80).cloned();
-            assert_eq!(
-                engine.keys(STATE, &(from.clone()..to.clone()), 80).unwrap(),
-                Vec::from_iter(keys)
-            );
-        }
-    }
-}
-
-#[test]
-fn scan_of_a_frozen_table_returns_no_replaced_value_of_a_row_that_is_deleted_meanwhile() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let engine = open(dir.path());
-    let write = |keys: std::ops::Range<u8>, value: Option<Vec<u8>>| {
-        engine.write(STATE, keys.map(|key| (vec![key], value.clone())).collect()).unwrap();
-    };
-    write(0..32, Some(b"replaced".to_vec()));
-    engine.freeze().unwrap();
-    write(0..32, Some(b"current".to_vec()));
-    let database = engine.shards[1].database.read().clone().unwrap();
-    let table = database.table(STATE).unwrap();
-    let mut scan = table.rows(&[], None).map(Result::unwrap);
-    assert_eq!(scan.next().unwrap().1, b"current");
-    write(0..32, None);
-    assert_eq!(scan.find(|(_, value)| value != b"current"), None);
-}
-
-#[test]
-#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn deletions_from_a_frozen_table_need_only_a_few_bytes_each() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-    let engine = open(dir.path());
-    let mut keys: Vec<_> = (0..20_000_u32).map(|it| it.to_be_bytes().to_vec()).collect();
-    fastrand::Rng::with_seed(1).shuffle(&mut keys);
-    let write_all = |value: Option<Vec<u8>>| {
-        for keys in keys.chunks(1000) {
-            engine
-                .write(STATE, keys.iter().map(|key| (key.clone(), value.clone())).collect())
-                .unwrap();
-        }
-        engine.sync().unwrap();
-    };
-    write_all(Some(vec![7; 10]));
-    engine.freeze().unwrap();
-    write_all(None);
-    assert_eq!(rows(&engine, STATE), Rows::new());
-    engine.close();
-    // The size of the file would also count the pages that sled's own thread moves.
-    let db = sled::open(dir.path().join("sled/1")).unwrap();
-    assert_eq!(db.open_tree("sm/1").unwrap().len(), keys.len());
-    let changes = db.open_tree("changes/sm/1").unwrap();
-    let bytes: usize =
-        changes.iter().map(Result::unwrap).map(|(key, value)| key.len() + value.len()).sum();
-    assert!(bytes <= 2 * keys.len(), "{bytes} bytes");
 }
 
 #[test]

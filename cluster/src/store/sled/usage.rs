@@ -3,7 +3,7 @@
 use crate::store::space::{RowTotals, Urgency};
 
 /// A new database is never smaller than this, in bytes.
-const EMPTY_BYTES: u64 = 1 << 20;
+pub(super) const EMPTY_BYTES: u64 = 1 << 20;
 /// A busy node ignores this number of unused bytes per shard.
 const IGNORED_BYTES: u64 = 16 << 20;
 
@@ -11,11 +11,6 @@ const IGNORED_BYTES: u64 = 16 << 20;
 /// need a quarter more, which a compaction prevents.
 pub(super) fn copy_bytes(rows: RowTotals) -> u64 {
     EMPTY_BYTES + 2 * rows.bytes + 96 * rows.keys
-}
-
-/// Like [`copy_bytes`], but lower for an almost empty shard, whose file is sparse. A full disk may have no more space.
-pub(super) fn split_bytes(rows: RowTotals) -> u64 {
-    if rows.bytes < EMPTY_BYTES / 64 { EMPTY_BYTES / 8 } else { copy_bytes(rows) }
 }
 
 /// The files and the rows of one shard with its own database.

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use sled::{IVec, Tree};
 
-use super::tree::{Row, get, range, to_io};
+use crate::store::sled::tree::{Row, get, range, to_io};
 use crate::store::{WriteBatch, corrupt};
 
 const DELETED: u8 = b'D';
