@@ -160,6 +160,12 @@ impl Shared {
     }
 }
 
+/// Whether one of the groups `0..groups` has a file in the cold folder. The folder of a group outlives its last file.
+pub(crate) fn has_files(folder: &Path, groups: u32) -> bool {
+    let mut folders = (1..groups).flat_map(|group| folder.join(group.to_string()).read_dir());
+    folders.any(|mut files| files.next().is_some())
+}
+
 /// The table of a row or of a chunk, by its stored key.
 fn table_of(key: &[u8]) -> Option<u8> {
     match key {

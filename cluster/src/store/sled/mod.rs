@@ -43,7 +43,7 @@ use self::folders::{Folders, shard_count, shard_of};
 pub(crate) use self::folders::{LOG_ENDS, STARTS, missing_file};
 use self::space::SpaceState;
 use self::table::Table;
-use super::cold::{COLD_FOLDER, ColdTier};
+use super::cold::{self, COLD_FOLDER, ColdTier};
 use super::disk::{DATABASE_FOLDER, DatabaseOptions};
 use super::reserve::Reserve;
 use super::space::DiskSpace;
@@ -86,7 +86,8 @@ fn spaces(groups: u32) -> impl Iterator<Item = KeySpace> {
 
 /// The part of the cache that the databases get. The rest is for cold files.
 fn database_cache_bytes(data: &Path, options: DatabaseOptions) -> u64 {
-    let has_cold_rows = !options.cold.tables.is_empty() || data.join(COLD_FOLDER).exists();
+    let has_cold_rows =
+        !options.cold.tables.is_empty() || cold::has_files(&data.join(COLD_FOLDER), options.groups);
     options.cache_bytes / if has_cold_rows { 2 } else { 1 }
 }
 
