@@ -260,7 +260,11 @@ impl KeyValueEngine for SledEngine {
         // A running compaction holds this lock, and ends soon.
         let _folders = self.folders.lock();
         self.cold.close();
-        self.shards.iter().for_each(|shard| close_if_unused(shard.database.write().take()));
+        for shard in &self.shards {
+            // The close waits for running scans, and these may read from the shard. So its lock must be free by then.
+            let database = shard.database.write().take();
+            close_if_unused(database);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use super::compaction::CopyOptions;
 use super::*;
 use crate::store::reserve::Disk;
 use crate::store::space::{RowTotals, Urgency};
+use crate::wait::{blocking, until};
 
 pub(super) const STATE: KeySpace = KeySpace::State(1);
 pub(super) const UNBOUNDED: CopyOptions =
@@ -197,4 +198,23 @@ fn databases_get_the_whole_cache_when_the_last_cold_file_has_gone() {
     assert_eq!(cache_of_shard(), whole / 2);
     std::fs::remove_file(file).unwrap();
     assert_eq!(cache_of_shard(), whole);
+}
+
+/// A backup reads the chunks of a large row in this way.
+#[test]
+fn close_ends_a_scan_that_reads_other_rows() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Arc::new(open(dir.path()));
+    engine.write(STATE, vec![(b"a".to_vec(), Some(vec![1]))]).unwrap();
+    let mut closing = None;
+    let scanned = engine.scan(STATE, b"a", b"z", &mut |_, _| {
+        let closed = Arc::clone(&engine);
+        closing = Some(std::thread::spawn(move || closed.close()));
+        let is_closed =
+            async || engine.shards[1].database.try_read().is_some_and(|it| it.is_none());
+        blocking(until("a reader finds the shard closed", is_closed));
+        engine.get(STATE, b"a").map(|_| ControlFlow::Continue(()))
+    });
+    assert_eq!(scanned.unwrap_err().to_string(), closed().to_string());
+    closing.unwrap().join().unwrap();
 }
