@@ -336,7 +336,13 @@ fn serve(flags: Flags) -> anyhow::Result<()> {
     }
     runtime()?.block_on(async {
         let signals = Signals::listen().context("listen for signals")?;
-        Box::pin(node::run(config, source, signals.first_then_exit_on_second())).await
+        let drain_timeout = config.limits.drain_timeout;
+        // Some steps of a start do not look at the signal, so it gets a task of its own.
+        let stop = tokio::spawn(async move {
+            signals.first_then_exit_on_second().await;
+            node::shutdown::exit_if_stop_hangs(drain_timeout);
+        });
+        Box::pin(node::run(config, source, async { drop(stop.await) })).await
     })
 }
 

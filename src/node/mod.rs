@@ -84,6 +84,7 @@ use settings::{
     cluster_settings, configure_pressure, http_settings, oidc_settings, spans_settings,
     throttle_settings,
 };
+use shutdown::begin_step;
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -329,6 +330,7 @@ pub(crate) async fn run_for(
         // Without a quorum, the cluster cannot create task hubs. The operator must be able to stop the node while it
         // waits for a quorum.
         () = &mut shutdown => {
+            begin_step("closing the storage");
             peers.stop().await;
             node.stop().await;
             security.audit.flush().await;
@@ -379,6 +381,7 @@ pub(crate) async fn run_for(
         tracing::info!("draining: this node hands out no more work items");
         health.drain();
     }
+    begin_step("handing over the leaders and the work items");
     drain(&config, &node, &dispatch).await;
     // Calls that wait for an instance get a grace period only if they can still succeed. For that, another node must
     // lead a partition, and this node must still belong to the cluster.
@@ -387,6 +390,7 @@ pub(crate) async fn run_for(
     let others_continue =
         !was_removed && (is_leaving || leaders.any(|it| it.is_some_and(|id| id != node_id)));
     let grace = if others_continue { WAIT_GRACE } else { Duration::ZERO };
+    begin_step("closing the gRPC port");
     close_port(&port, serving, grace.min(config.limits.drain_timeout)).await?;
     dispatch.leaders().announce_stop().await;
     node.set_serves_clients(false);
@@ -405,14 +409,18 @@ pub(crate) async fn run_for(
         }
     }
     drop(tasks);
+    begin_step("closing the peer port");
     peers.stop().await;
+    begin_step("closing the storage");
     node.stop().await;
+    begin_step("sending the last traces, HTTP responses and audit records");
     if let Some(span_exporter) = span_exporter {
         span_exporter.stop().await;
     }
     let _ = stop_http.send(());
     http_server.await?;
     security.audit.flush().await;
+    begin_step("ending the threads");
     tracing::info!("the node has stopped");
     Ok(())
 }

@@ -1,12 +1,22 @@
 //! Handles SIGTERM and Ctrl-C: the first signal drains the node, the second signal ends the process at once.
 //!
 //! The drain takes up to `limits.drain_timeout`. After a second signal, the process ends with the exit code that
-//! shells use for this signal.
+//! shells use for this signal. A server also ends if its stop takes too long, because a kill is safe.
 
 use std::io;
+use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::platform::StopSignals;
 use crate::telemetry::logs;
+
+/// The time that a stop may take beyond `limits.drain_timeout`. Its other waits have 20 seconds, and the Helm chart kills a
+/// node after 25.
+const STOP_MARGIN: Duration = Duration::from_secs(23);
+
+/// What the node of this process does, for the message about a stop that has not ended.
+static STEP: Mutex<&str> = Mutex::new("starting");
 
 /// Receives the signals that ask this process to end.
 #[derive(Debug)]
@@ -34,6 +44,26 @@ impl Signals {
             logs::exit(exit_code);
         });
     }
+}
+
+/// Records the step of the stop that begins now.
+pub(super) fn begin_step(step: &'static str) {
+    *STEP.lock() = step;
+}
+
+/// Starts a thread that ends the process with code 1 if the stop, which begins now, takes too long.
+pub(crate) fn exit_if_stop_hangs(drain_timeout: Duration) {
+    let limit = drain_timeout + STOP_MARGIN;
+    std::thread::spawn(move || {
+        std::thread::sleep(limit);
+        let step = *STEP.lock();
+        tracing::error!(
+            step,
+            seconds = limit.as_secs(),
+            "the stop has not finished in time, so the process ends at once; no acknowledged call is lost"
+        );
+        logs::exit(1);
+    });
 }
 
 /// Starts a thread that ends the process at the end of standard input. It skips the drain, because the workers of a killed

@@ -21,3 +21,5 @@ mod preload;
 mod relay;
 #[cfg(target_os = "linux")]
 mod start_memory;
+#[cfg(target_os = "linux")]
+mod stop;
