@@ -47,7 +47,7 @@ async fn single_node_serves_until_a_command_needs_the_block_and_has_a_last_resor
     run_orders(&server.client()).await;
     compact(&server, 1);
     server.terminate().await;
-    flip_bit(&data);
+    let file = flip_bit(&data);
     server.restart().await;
     wait_for_alert(&server).await;
     server.wait_for_log("some cold rows are damaged").await;
@@ -73,6 +73,8 @@ async fn single_node_serves_until_a_command_needs_the_block_and_has_a_last_resor
     std::fs::remove_file(data.join("sled/log-ends")).unwrap();
     server.restart().await;
     assert!(server.log().contains("dropped the unreadable records of a cold file"));
+    let kept = data.join("cold/lost/1-1").join(file.file_name().unwrap());
+    assert!(kept.exists() && server.log().contains("kept a dropped file"));
     assert!(!server.log().contains(&input(VICTIM)[100..160]), "a payload was logged");
     let (client, mut left) = (server.client(), 0);
     for id in ids() {

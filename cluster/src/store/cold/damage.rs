@@ -5,6 +5,7 @@
 //! next start reads all of it, and refuses the replica instead of meeting the same command again.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,6 +13,8 @@ use std::time::{Duration, Instant};
 use super::ColdTier;
 use super::file::ColdFile;
 use super::group::{ColdGroup, RunWriter, id_of};
+use super::lost::LostFolder;
+use super::manifest;
 use super::runs::{ColdRows, MergedEntries};
 use crate::hash::mix;
 use crate::store::files::{self, sync_dir};
@@ -79,7 +82,7 @@ impl ColdGroup {
     pub(crate) fn begin_check(&self) -> io::Result<Arc<ColdRows>> {
         let _change = self.stop_moves();
         let (rows, mut marks) = (self.rows(), self.paths()?);
-        marks.retain(|path| path.extension().is_some_and(|it| it == MARK));
+        marks.retain(|path| is_mark(path));
         let marked: Vec<u64> = marks.iter().filter_map(|path| id_of(path)).collect();
         let is_marked = |file: &&Arc<ColdFile>| marked.contains(&file.record.id);
         rows.files().filter(is_marked).try_for_each(|file| file.check())?;
@@ -97,10 +100,39 @@ impl ColdGroup {
         Ok(())
     }
 
+    /// A part of a sentence that names the manifest, if the group has files without one. An interrupted first move leaves the
+    /// same, so this only explains rows that are missing.
+    pub(crate) fn missing_manifest(&self) -> Option<String> {
+        let has_files = self.paths().is_ok_and(|paths| !paths.is_empty());
+        let [path, copy] =
+            has_files.then(|| manifest::paths(&self.change().database, self.number))?;
+        let is_missing = !path.exists() && !copy.exists();
+        is_missing.then(|| format!("the file {} and its copy are missing", path.display()))
+    }
+
     /// Reads all files, and drops the entries that are unreadable. This is the last resort of a node without a backup.
+    ///
+    /// Each file that the group uses no more goes to the folder `lost`, because a person may still rescue something from it.
     pub(crate) fn drop_damaged_entries(&self) -> io::Result<()> {
         let change = self.change();
-        let mut rows = ColdRows::clone(&self.rows());
+        let lost = LostFolder::of(self);
+        if let Some(reason) = self.damage.lock().take() {
+            tracing::error!(partition = self.number, reason, "dropped all cold rows");
+            lost.keep(manifest::paths(&change.database, self.number))?;
+        }
+        let old = self.rows();
+        if let Some(rows) = self.readable_rows(&old)? {
+            change.commit(rows)?;
+            // Otherwise they would be deleted with `old`.
+            old.files().for_each(|file| file.set_listed(true));
+        }
+        drop(old);
+        lost.keep(change.unlisted_files()?.into_iter().filter(|path| !is_mark(path)))
+    }
+
+    /// Copies the readable entries of the damaged files. Returns `None` if all files are intact.
+    fn readable_rows(&self, old: &ColdRows) -> io::Result<Option<ColdRows>> {
+        let mut rows = old.clone();
         let mut has_dropped = false;
         for run in &mut rows.runs {
             let mut writer = RunWriter::new(self, &|_| Ok(()));
@@ -116,16 +148,14 @@ impl ColdGroup {
             }
             run.files = writer.finish()?;
         }
-        if let Some(reason) = self.damage.lock().take() {
-            tracing::error!(partition = self.number, reason, "dropped all cold rows");
-        } else if !has_dropped {
-            return Ok(());
+        if !has_dropped {
+            return Ok(None);
         }
         rows.live = sum_of_live_rows(&rows)?;
         for merge in rows.runs.iter_mut().filter_map(|run| run.merge.as_mut()) {
             merge.expected = None;
         }
-        change.commit(rows)
+        Ok(Some(rows))
     }
 
     fn copy_readable_entries(&self, file: &ColdFile, writer: &mut RunWriter<'_>) -> io::Result<()> {
@@ -143,6 +173,10 @@ impl ColdGroup {
         );
         before.iter().chain(&after).try_for_each(|entry| writer.add(&entry.key, &entry.value))
     }
+}
+
+fn is_mark(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == MARK)
 }
 
 fn sum_of_live_rows(rows: &ColdRows) -> io::Result<RowSum> {

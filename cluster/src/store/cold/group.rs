@@ -176,13 +176,18 @@ impl Change<'_> {
         old
     }
 
-    /// Deletes all marks, and the files that an interrupted change has left.
-    pub(super) fn remove_unlisted_files(&self) -> io::Result<()> {
+    /// The marks, and the files that the rows do not use.
+    pub(super) fn unlisted_files(&self) -> io::Result<Vec<PathBuf>> {
         let rows = self.group.rows();
         let listed: BTreeSet<&Path> = rows.files().map(|file| file.path()).collect();
         let mut paths = self.group.paths()?;
         paths.retain(|path| id_of(path).is_some() && !listed.contains(path.as_path()));
-        for path in paths {
+        Ok(paths)
+    }
+
+    /// Deletes all marks, and the files that an interrupted change has left.
+    pub(super) fn remove_unlisted_files(&self) -> io::Result<()> {
+        for path in self.unlisted_files()? {
             // A file that remains only takes space.
             let _ = platform::remove_file(path);
         }

@@ -2,7 +2,7 @@
 //!
 //! It contains a CRC-32 and a [`Manifest`]. Without it, all cold rows of the group would be lost, so it has a copy.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
@@ -44,6 +44,10 @@ fn names(group: u32) -> [String; 2] {
     [format!("cold-{group}"), format!("cold-{group}.copy")]
 }
 
+pub(super) fn paths(folder: &Path, group: u32) -> [PathBuf; 2] {
+    names(group).map(|name| folder.join(name))
+}
+
 /// Reads the manifest, and opens its files. A group without a manifest has no cold rows.
 pub(super) fn read(
     folder: &Path,
@@ -63,7 +67,7 @@ pub(super) fn read(
 
 fn read_either(folder: &Path, group: u32) -> io::Result<Option<Manifest>> {
     let mut broken = None;
-    for path in names(group).map(|name| folder.join(name)) {
+    for path in paths(folder, group) {
         match fs::read(&path).map(|bytes| decode(&bytes)) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
             Ok(None) => broken = broken.or(Some(path)),
@@ -103,7 +107,7 @@ pub(super) fn write(folder: &Path, group: u32, rows: &ColdRows) -> io::Result<()
 }
 
 fn remove(folder: &Path, group: u32) -> io::Result<()> {
-    for path in names(group).map(|name| folder.join(name)) {
+    for path in paths(folder, group) {
         if path.exists() {
             platform::remove_file(path)?;
             sync_dir(folder)?;

@@ -20,12 +20,14 @@
 //! - [`moves`]: adds a run;
 //! - [`merges`]: combines runs, and drops dead rows;
 //! - [`scan`] and [`dead_ranges`]: read hot and cold rows together;
-//! - [`damage`]: finds damaged files, and saves what is readable.
+//! - [`damage`]: finds damaged files, and saves what is readable;
+//! - [`lost`]: keeps the files that it drops.
 
 mod damage;
 mod dead_ranges;
 mod file;
 mod group;
+mod lost;
 mod manifest;
 mod merges;
 mod moves;

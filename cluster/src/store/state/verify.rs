@@ -65,7 +65,11 @@ pub(super) fn verify(
     let mut found = read_database(engine, space, &cold_rows, progress)?;
     if found.checksum() != stored.unwrap_or_default() {
         if has_checksum {
-            return Err(damaged(describe_difference(stored, found.checksum())));
+            let difference = describe_difference(stored, found.checksum());
+            return Err(damaged(match cold.and_then(ColdGroup::missing_manifest) {
+                Some(cause) => format!("{difference}, and {cause}"),
+                None => difference,
+            }));
         }
         if has_cold_files {
             delete_incomplete_rows(engine, group)?;

@@ -1,5 +1,6 @@
 //! Damaged, lost and outdated files. No read may return a wrong row, and no start may delete a file that could help.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::*;
@@ -24,6 +25,17 @@ fn flip(path: &Path, position: usize) {
     fs::write(path, bytes).unwrap();
 }
 
+fn contents(paths: &[PathBuf]) -> BTreeMap<String, Vec<u8>> {
+    let name = |path: &PathBuf| path.file_name().unwrap().display().to_string();
+    paths.iter().map(|path| (name(path), fs::read(path).unwrap())).collect()
+}
+
+/// The files that the last resort with this number has kept.
+fn lost(replica: &Replica, number: u32) -> BTreeMap<String, Vec<u8>> {
+    let files = fs::read_dir(replica.folder.path().join(format!("cold/lost/1-{number}"))).unwrap();
+    contents(&Vec::from_iter(files.map(|file| file.unwrap().path())))
+}
+
 #[track_caller]
 fn refusal(replica: &Replica) -> String {
     let error = replica.rows.verify(true).unwrap_err();
@@ -45,11 +57,12 @@ fn starts_without_the_manifest_delete_no_file() {
     let mut replica = replica_with_cold_rows();
     let (files, [manifest, copy]) = (replica.files(), manifests(&replica));
     let content = fs::read(&manifest).unwrap();
-    fs::remove_file(manifest).unwrap();
+    fs::remove_file(&manifest).unwrap();
     fs::remove_file(&copy).unwrap();
+    let cause = format!("the file {} and its copy are missing", manifest.display());
     for _ in 0..2 {
         replica = replica.reopen(ON);
-        assert_eq!(refusal(&replica), "it has 1 records instead of 305");
+        assert_eq!(refusal(&replica), format!("it has 1 records instead of 305, and {cause}"));
         assert_eq!(replica.files(), files);
     }
     fs::write(copy, content).unwrap();
@@ -178,8 +191,10 @@ fn the_last_resort_drops_only_the_damaged_blocks_and_the_rows_that_need_them() {
     // All blocks with rows are still there.
     fs::write(&files[2], &fs::read(&files[2]).unwrap()[..fs::read(&files[2]).unwrap().len() - 20])
         .unwrap();
+    let damaged = contents(&[&files[1], &files[2], files.last().unwrap()].map(PathBuf::clone));
     let mut replica = replica.reopen(ON);
     replica.rows.verify(false).unwrap();
+    assert!(lost(&replica, 1) == damaged);
 
     let found = read_dump(&replica.rows).unwrap();
     assert!(found.iter().all(|(key, value)| replica.expected[key] == value));
@@ -200,10 +215,29 @@ fn the_last_resort_keeps_the_hot_rows_if_the_manifest_is_lost() {
     replica.delete('e', 0..1);
     replica.put('c', 10..11, 5);
     manifests(&replica).iter().for_each(|path| flip(path, 9));
+    let dropped = contents(&[&replica.files()[..], &manifests(&replica)].concat());
     let mut replica = replica.reopen(ON);
     replica.rows.verify(false).unwrap();
+    assert!(lost(&replica, 1) == dropped);
     replica.expected = Model::from([(key('c', 10), noise(10, 5))]);
     replica.restart(ON).assert_rows();
+}
+
+#[test]
+fn each_last_resort_keeps_the_files_that_have_no_manifest() {
+    let (mut replica, mut dropped) = (Replica::new(), Vec::new());
+    for bytes in [100, 101] {
+        replica.put('c', 0..300, bytes);
+        replica.move_rows();
+        manifests(&replica).iter().for_each(|path| fs::remove_file(path).unwrap());
+        dropped.push(contents(&replica.files()));
+        replica = replica.reopen(ON);
+        replica.rows.verify(false).unwrap();
+        replica = replica.restart(ON);
+        assert_eq!(replica.files(), [] as [PathBuf; 0]);
+    }
+    assert!(dropped[0].keys().eq(dropped[1].keys()), "the files have the same names");
+    assert!(dropped == [lost(&replica, 1), lost(&replica, 2)]);
 }
 
 #[test]
