@@ -43,19 +43,20 @@ impl LateDamage {
     }
 
     async fn report_damage(&self) {
-        let mut logged = BTreeSet::new();
+        let mut logged = BTreeSet::<String>::new();
         loop {
             let with_damage = |partition| Some((partition, Partition::cold_damage(partition)?));
             let damaged: Vec<_> = self.groups.iter().filter_map(with_damage).collect();
             metrics::DAMAGED_PARTITIONS.set(damaged.len() as f64);
             for (partition, reason) in &damaged {
-                if logged.insert(reason.clone()) {
+                if !logged.contains(reason) {
                     tracing::error!(
                         partition = %partition.id(), reason,
                         "some cold rows are damaged, and calls that need them fail; see docs/recovery.md#damaged-data"
                     );
                 }
             }
+            logged = damaged.into_iter().map(|(_, reason)| reason).collect();
             sleep(PAUSE).await;
         }
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::ColdTier;
 use super::file::ColdFile;
@@ -25,26 +25,28 @@ use crate::store::{damaged, is_damaged, keys};
 const MARK: &str = "suspect";
 /// A process reads each file once, and again after this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A damaged file is read again after this time, because the damage may have been one wrong read.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl ColdTier {
     /// Reads one file that is due for a check, and returns its size. A node that restarts often must reach all files too, so
     /// `seed` decides about their order.
     pub(crate) fn check_next_file(&self, seed: u64) -> Option<u64> {
         let is_due = |file: &&Arc<ColdFile>| {
-            file.damage().is_none()
-                && file.checked.lock().is_none_or(|it| it.elapsed() > CHECK_INTERVAL)
+            let interval = file.damage().map_or(CHECK_INTERVAL, |_| RECHECK_INTERVAL);
+            file.checked.lock().is_none_or(|it| it.elapsed() > interval)
         };
         let all: Vec<_> = self.groups.iter().map(ColdGroup::rows).collect();
         let due = all.iter().flat_map(|rows| rows.files()).filter(is_due);
-        let file = Arc::clone(due.min_by_key(|file| mix(seed ^ file.record.id))?);
+        // Damaged files come first, because they pause the retention.
+        let file = due.min_by_key(|file| (file.damage().is_none(), mix(seed ^ file.record.id)));
+        let file = Arc::clone(file?);
         drop(all);
         // The file remembers its damage.
         if let Err(error) = file.check()
             && !is_damaged(&error)
         {
             tracing::warn!(path = %file.path().display(), %error, "cannot check a cold file");
-            // Otherwise, the other files would never get their turn.
-            *file.checked.lock() = Some(Instant::now());
         }
         Some(file.record.file_bytes)
     }
@@ -53,7 +55,7 @@ impl ColdTier {
 impl ColdGroup {
     /// A part of a sentence that names the known damage.
     pub(crate) fn damage(&self) -> Option<String> {
-        let of_file = || self.rows().files().find_map(|file| file.damage().map(str::to_owned));
+        let of_file = || self.rows().files().find_map(|file| file.damage());
         self.damage.lock().clone().or_else(of_file)
     }
 

@@ -7,8 +7,8 @@ use std::fs::File;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use lsm_tree::checksum::ChecksummedWriter;
@@ -110,9 +110,9 @@ pub(super) struct ColdFile {
     pub(super) record: FileRecord,
     /// `None` if the file was damaged when it was opened.
     table: Option<Table>,
-    /// The first damage that a read has met.
-    damage: OnceLock<String>,
-    /// When this process has last read the whole file.
+    /// The first damage that a read has met since the file has passed a check.
+    damage: Mutex<Option<String>>,
+    /// When this process has last tried to read the whole file.
     pub(super) checked: Mutex<Option<Instant>>,
     name: FileName,
 }
@@ -120,7 +120,7 @@ pub(super) struct ColdFile {
 impl ColdFile {
     /// Opens a file. If it is missing or damaged, [`ColdFile::damage`] says so, and all reads fail.
     pub(super) fn open(name: FileName, record: FileRecord) -> io::Result<Self> {
-        let (damage, checked) = (OnceLock::new(), Mutex::default());
+        let (damage, checked) = (Mutex::default(), Mutex::default());
         let mut file = Self { record, table: None, damage, checked, name };
         match file.open_table().map_err(|error| file.note(error)) {
             Ok(table) => file.table = Some(table),
@@ -156,8 +156,8 @@ impl ColdFile {
         self.name.is_listed.store(is_listed, Ordering::Release);
     }
 
-    pub(super) fn damage(&self) -> Option<&str> {
-        self.damage.get().map(String::as_str)
+    pub(super) fn damage(&self) -> Option<String> {
+        self.damage.lock().clone()
     }
 
     /// Memory that the open file needs beside the cache: the top of its index and of its filter.
@@ -184,11 +184,18 @@ impl ColdFile {
         Box::new(entries.map(|entry| entry.map(Entry::from).map_err(|it| self.note(to_io(it)))))
     }
 
-    /// Reads the whole file, and compares its bytes and its entries with the record.
+    /// Reads the whole file, and compares its bytes and its entries with the record. A file that passes counts as intact,
+    /// because a disk can return one wrong read.
     pub(super) fn check(&self) -> io::Result<()> {
-        let table = self.table()?;
-        self.compare_with_record(table).map_err(|error| self.note(error))?;
+        let compared = self.table().and_then(|table| self.compare_with_record(table));
         *self.checked.lock() = Some(Instant::now());
+        compared.map_err(|error| self.note(error))?;
+        if self.damage.lock().take().is_some() {
+            tracing::warn!(
+                path = %self.path().display(),
+                "a damaged cold file has passed a full check, and counts as intact again; check the disk"
+            );
+        }
         Ok(())
     }
 
@@ -241,7 +248,7 @@ impl ColdFile {
             return error;
         }
         let describe = || format!("the file {} is damaged ({error})", self.path().display());
-        damaged(self.damage.get_or_init(describe))
+        damaged(self.damage.lock().get_or_insert_with(describe).clone())
     }
 }
 

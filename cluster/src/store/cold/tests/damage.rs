@@ -168,6 +168,24 @@ fn late_damage_stops_the_replica_only_for_a_command_and_only_once() {
 }
 
 #[test]
+fn a_damaged_file_counts_as_intact_when_it_passes_a_check() {
+    let replica = replica_with_cold_rows().restart(ON);
+    let (tier, path) = (replica.engine.cold_tier().unwrap(), replica.files().remove(0));
+    let rows = replica.cold().rows();
+    let end_pause = || rows.files().for_each(|file| *file.checked.lock() = None);
+    flip(&path, 100);
+    for _ in 0..2 {
+        assert_eq!(std::iter::from_fn(|| tier.check_next_file(0)).count(), replica.files().len());
+        assert!(!replica.cold().may_change());
+        end_pause();
+    }
+    flip(&path, 100);
+    tier.check_next_file(0);
+    assert!(replica.cold().may_change(), "the damaged file comes first");
+    replica.assert_rows();
+}
+
+#[test]
 fn a_dump_fails_if_its_rows_or_chunks_do_not_match_their_checksum() {
     let wrong = [
         (keys::row(&key('c', 5)), None),
