@@ -10,7 +10,7 @@ use crate::error::StartError;
 use crate::peer::{ExpelledHook, NoPeers, Transport};
 use crate::raft::batch::COMMANDS_LIMIT;
 use crate::store::FaultHook;
-use crate::store::cold::{ColdOptions, MOVE_BYTES};
+use crate::store::cold::{ColdOptions, MOVE_BYTES, OPEN_FILES};
 use crate::store::disk::DatabaseOptions;
 use crate::store::state::progress::CheckProgress;
 
@@ -72,7 +72,7 @@ impl NodeConfig {
     /// `partitions` comes from the data folder or from a backup.
     pub(crate) fn database_options(&self, partitions: u32) -> DatabaseOptions {
         let Options { cold_tables: tables, cold_move_bytes: move_bytes, .. } = self.options;
-        let cold = ColdOptions { tables, move_bytes };
+        let cold = ColdOptions { tables, move_bytes, open_files: self.options.open_cold_files };
         DatabaseOptions { groups: partitions + 1, cache_bytes: self.cache_bytes, cold }
     }
 }
@@ -140,6 +140,9 @@ pub struct Options {
     /// Growth of a database after which its rows move. Tests lower it.
     #[doc(hidden)]
     pub cold_move_bytes: u64,
+    /// Number of cold files that the node keeps open.
+    #[doc(hidden)]
+    pub open_cold_files: usize,
 }
 
 impl Default for Options {
@@ -164,6 +167,7 @@ impl Default for Options {
             archives_logs: false,
             cold_tables: &[],
             cold_move_bytes: MOVE_BYTES,
+            open_cold_files: OPEN_FILES,
             snapshot_every: 50_000,
             keep_entries: 10_000,
             compare_every: Duration::from_secs(60),

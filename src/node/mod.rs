@@ -194,7 +194,8 @@ pub(crate) async fn run_for(
     let metrics = Metrics::install()?;
     durahub_cluster::metrics::describe();
     certificate_expiry::report(&security.tls);
-    let connections = PortThrottles::new(&config.limits, OpenFiles::raise_limit());
+    let open_files = OpenFiles::raise_limit();
+    let connections = PortThrottles::new(&config.limits, open_files);
     let grpc = tls::accept(grpc, security.tls.grpc.clone(), connections.grpc.clone(), tls::HTTP2);
     let http = tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
     let health = Health::new(&[storage_health::STORAGE, readiness::PARTITIONS, "task hubs"]);
@@ -245,7 +246,9 @@ pub(crate) async fn run_for(
     let state_machine = EngineStateMachine::new(listener);
     let pressure = Pressure::new();
     configure_pressure(&pressure, &config);
-    let settings = node_settings(&config, &scheduler_clock, addresses.2, &pressure);
+    let mut settings = node_settings(&config, &scheduler_clock, addresses.2, &pressure);
+    let options = &mut settings.options;
+    options.open_cold_files = open_files.limit_cold_files(options.open_cold_files);
     let progress = Arc::clone(&settings.options.check_progress);
     let node = tokio::select! {
         node = start_node(settings, state_machine, &peer_security) => node?,

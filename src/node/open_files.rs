@@ -8,9 +8,13 @@ use durahub_cluster::net::MaxConnections;
 
 use crate::platform;
 
-/// File descriptors that are reserved for the database, snapshots, logs and outgoing connections. At most a quarter of
-/// the process's limit is reserved.
+/// File descriptors that are reserved for the database, cold files, snapshots, logs and outgoing connections. At most a
+/// quarter of the process's limit is reserved.
 const RESERVED: u64 = 512;
+/// The part of the reserve that cold files do not get. The databases alone need about 20 descriptors.
+const NOT_FOR_COLD_FILES: u64 = 96;
+/// A read opens a cold file again if it is not among these.
+const FEWEST_COLD_FILES: usize = 8;
 
 /// Maximum number of open files of this process. `None` if there is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,11 +44,18 @@ impl OpenFiles {
         OpenFiles(platform::raise_open_file_limit())
     }
 
+    /// Caps the number of open cold files at their part of the reserve.
+    pub(crate) fn limit_cold_files(self, wanted: usize) -> usize {
+        let Some(files) = self.0 else { return wanted };
+        let share = reserved(files).saturating_sub(NOT_FOR_COLD_FILES) as usize;
+        wanted.min(share.max(FEWEST_COLD_FILES))
+    }
+
     /// Caps the connection limits of a port at its share of the file descriptors. If the cap applies, one client
     /// address gets at most half of the share, so that it cannot lock out other clients.
     pub(crate) fn limit(self, limits: MaxConnections, share: Share) -> MaxConnections {
         let Some(files) = self.0 else { return limits };
-        let available = files - RESERVED.min(files / 4);
+        let available = files - reserved(files);
         let whole = usize::try_from(available * share.eighths / 8).unwrap_or(usize::MAX);
         let share = whole.saturating_sub(share.taken);
         let is_within = |limit: usize, maximum: usize| (1..=maximum).contains(&limit);
@@ -56,6 +67,10 @@ impl OpenFiles {
             if is_within(limits.per_address, half) { limits.per_address } else { half };
         MaxConnections { total: share.max(1), per_address, ..limits }
     }
+}
+
+fn reserved(files: u64) -> u64 {
+    RESERVED.min(files / 4)
 }
 
 #[cfg(test)]

@@ -148,3 +148,22 @@ async fn rows_move_beside_the_previous_version_and_survive_a_rollback() {
         assert_has_orders(&cluster.client(id)).await;
     }
 }
+
+/// Connections may use three quarters of the limit, and the databases need a part of the rest.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_a_low_limit_keeps_few_cold_files_open() {
+    let within = ["sh", "-c", r#"ulimit -n 512 && exec "$@""#, "sh"].map(String::from).into();
+    let mut options = ServerOptions { within, ..Default::default() };
+    options.use_cold_rows(4 << 10);
+    let server = TestServer::start_with(options).await;
+    run_orders(&server.client()).await;
+    compact(&server, 1);
+    assert_has_orders(&server.client()).await;
+
+    let files = cold_files(&server.data_dir());
+    let descriptors = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap();
+    let targets = descriptors.filter_map(|it| std::fs::read_link(it.ok()?.path()).ok());
+    let open = targets.filter(|path| files.contains(path)).count();
+    assert!(files.len() > 128 && (1..64).contains(&open), "{open} of {} are open", files.len());
+}

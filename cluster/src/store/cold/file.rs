@@ -25,8 +25,6 @@ use crate::store::{damaged, is_damaged, with_remedy};
 const BLOCK_BYTES: u64 = 16 << 10;
 /// The end of a file says where its parts are. The library trusts the lengths there, so the node checks these bytes first.
 const END_BYTES: u64 = 512;
-/// Number of files that a node keeps open.
-const OPEN_FILES: usize = 256;
 /// A check looks up one in so many keys, to test the index and the filter.
 const KEYS_PER_LOOKUP: u64 = 256;
 /// The error number of a sector that a disk cannot read.
@@ -80,8 +78,8 @@ pub(super) struct FileCache {
 }
 
 impl FileCache {
-    pub(super) fn new(bytes: u64) -> Self {
-        let open_files = Arc::new(DescriptorTable::new(OPEN_FILES));
+    pub(super) fn new(bytes: u64, open_files: usize) -> Self {
+        let open_files = Arc::new(DescriptorTable::new(open_files));
         Self { blocks: Arc::new(Cache::with_capacity_bytes(bytes)), open_files }
     }
 }

@@ -53,6 +53,9 @@ pub(crate) const COLD_FOLDER: &str = "cold";
 /// The default of [`ColdOptions::move_bytes`].
 pub(crate) const MOVE_BYTES: u64 = 32 << 20;
 
+/// The default of [`ColdOptions::open_files`].
+pub(crate) const OPEN_FILES: usize = 256;
+
 /// While a restore fills all groups at once, their rows wait in this much memory.
 const LOAD_BYTES: u64 = 128 << 20;
 
@@ -66,11 +69,13 @@ pub(crate) struct ColdOptions {
     pub(crate) tables: &'static [u8],
     /// Growth of a database after which its rows move. The sizes of files and blocks follow from it.
     pub(crate) move_bytes: u64,
+    /// Number of files that the node keeps open.
+    pub(crate) open_files: usize,
 }
 
 impl Default for ColdOptions {
     fn default() -> Self {
-        Self { tables: &[], move_bytes: MOVE_BYTES }
+        Self { tables: &[], move_bytes: MOVE_BYTES, open_files: OPEN_FILES }
     }
 }
 
@@ -110,7 +115,7 @@ impl ColdTier {
     ) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             options,
-            cache: Arc::new(FileCache::new(cache_bytes)),
+            cache: Arc::new(FileCache::new(cache_bytes, options.open_files)),
             load_bytes: options.file_bytes().min(LOAD_BYTES / databases.len().max(1) as u64),
             may_move: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),

@@ -15,7 +15,11 @@ pub(super) struct MovingEngine(SledEngine);
 
 impl MovingEngine {
     pub(super) fn open(folder: &Path) -> Self {
-        let cold = ColdOptions { tables: Vec::from_iter(0..=u8::MAX).leak(), move_bytes: 64 << 10 };
+        let cold = ColdOptions {
+            tables: Vec::from_iter(0..=u8::MAX).leak(),
+            move_bytes: 64 << 10,
+            ..Default::default()
+        };
         let options = DatabaseOptions { cold, ..DatabaseOptions::for_test(3) };
         let engine = SledEngine::open(folder, options).unwrap();
         let tier = engine.cold_tier().unwrap();

@@ -23,7 +23,8 @@ use crate::store::{FaultHook, KeySpace, KeyValueEngine, VALUE_LIMIT, keys};
 
 const SPACE: KeySpace = KeySpace::State(1);
 /// The tables `c` and `e` move, and `d` stays in the database.
-const ON: ColdOptions = ColdOptions { tables: b"ce", move_bytes: 16 << 10 };
+const ON: ColdOptions =
+    ColdOptions { tables: b"ce", move_bytes: 16 << 10, open_files: super::OPEN_FILES };
 const OFF: ColdOptions = ColdOptions { tables: b"", ..ON };
 
 type Model = BTreeMap<Vec<u8>, Bytes>;
