@@ -125,6 +125,20 @@ impl KeyValueEngine for DiskEngine {
         }
     }
 
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        match space {
+            KeySpace::Log => self.log.scan(from, to, visit).map(|()| None),
+            KeySpace::State(_) => self.database.scan_part(space, from, to, budget, visit),
+        }
+    }
+
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         self.database.scan_hot(space, visit)
     }

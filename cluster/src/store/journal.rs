@@ -194,15 +194,23 @@ impl KeyValueEngine for JournalEngine {
         to: &[u8],
         visit: RowVisitor<'_>,
     ) -> io::Result<()> {
-        let Some(mut scan) = self.cold(space).and_then(|cold| cold.begin_scan(from, to)) else {
-            return self.rows.scan(space, from, to, visit);
+        self.scan_part(space, from, to, u64::MAX, visit).map(drop)
+    }
+
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let Some(scan) = self.cold(space).and_then(|cold| cold.begin_scan(from, to, budget)) else {
+            return self.rows.scan_part(space, from, to, budget, visit);
         };
-        let mut next = Some(from.to_vec());
-        while let Some(from) = next {
-            let hot = self.hot_rows(space, &from, to)?.into_iter().map(Ok);
-            next = scan.visit_from(&from, hot, visit)?;
-        }
-        Ok(())
+        scan.run(from, |scan, from| {
+            scan.visit_from(from, self.hot_rows(space, from, to)?.into_iter().map(Ok), visit)
+        })
     }
 
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {

@@ -77,6 +77,19 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
         visit: RowVisitor<'_>,
     ) -> io::Result<()>;
 
+    /// Like [`KeyValueEngine::scan`], but pauses when it has passed about `budget` bytes among [`cold`] rows, and then returns the
+    /// key at which to continue. `visit` cannot limit this work, because it does not see the deleted rows.
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        _budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.scan(space, from, to, visit).map(|()| None)
+    }
+
     /// Visits all keys of a group that are in the database, and the tombstones of its [`cold`] rows.
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         self.scan(space, &[], keys::STATE_END, visit)

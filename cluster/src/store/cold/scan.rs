@@ -45,12 +45,18 @@ impl ColdGroup {
     }
 
     /// Returns `None` if the range has no cold rows, so that a plain scan of the database is enough.
-    pub(crate) fn begin_scan<'a>(&'a self, from: &[u8], to: &'a [u8]) -> Option<Scan<'a>> {
+    pub(crate) fn begin_scan<'a>(
+        &'a self,
+        from: &[u8],
+        to: &'a [u8],
+        budget: u64,
+    ) -> Option<Scan<'a>> {
         let (start, rows) = (self.dead_ranges.begin_scan(), self.rows());
         rows.next_cold_key(from).filter(|key| **key < *to)?;
         Some(Scan {
             rows,
             to,
+            budget,
             passed: PassedEntries { known: &self.dead_ranges, start, dead: None },
         })
     }
@@ -60,13 +66,28 @@ impl ColdGroup {
 pub(crate) struct Scan<'a> {
     rows: Arc<ColdRows>,
     to: &'a [u8],
+    /// Bytes that the scan may still pass, whether they are live or dead.
+    budget: u64,
     passed: PassedEntries<'a>,
 }
 
 impl Scan<'_> {
+    /// Repeats `step`, which calls [`Scan::visit_from`]. Returns the key at which to continue if the budget is spent.
+    pub(crate) fn run(
+        mut self,
+        from: &[u8],
+        mut step: impl FnMut(&mut Self, &[u8]) -> io::Result<Option<Vec<u8>>>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let mut next = step(&mut self, from)?;
+        while let Some(from) = next.take_if(|_| self.budget > 0) {
+            next = step(&mut self, &from)?;
+        }
+        Ok(next)
+    }
+
     /// Visits the rows from the key `from` on. `hot` has the entries of the database from there to the end of the scan.
     ///
-    /// If the scan meets a long range without rows, it returns the key after it. The caller must then continue from there.
+    /// Returns the key at which the scan continues, if it has met a long range without rows, or has spent its budget.
     pub(crate) fn visit_from<T: AsRef<[u8]>>(
         &mut self,
         from: &[u8],
@@ -84,6 +105,10 @@ impl Scan<'_> {
                 self.passed.end_range(self.to);
                 return Ok(None);
             };
+            if self.budget == 0 {
+                self.passed.end_range(key);
+                return Ok(Some(key.to_vec()));
+            }
             if !self.rows.is_tombstone(key, value) {
                 self.passed.end_range(key);
                 if visit(key, value)?.is_break() {
@@ -94,12 +119,15 @@ impl Scan<'_> {
             }
             let [passes_hot, passes_cold] =
                 [in_hot, in_cold].map(|entry| entry.is_some_and(|(other, _)| other == key));
+            let (bytes, cold_bytes) = ((key.len() + value.len()) as u64, cold.passed_bytes);
             if passes_hot {
                 hot_entry = hot.next().transpose()?;
             }
             if passes_cold {
                 cold_entry = cold.next()?;
             }
+            // The entries that this one hides can be much larger.
+            self.budget = self.budget.saturating_sub(bytes.max(cold.passed_bytes - cold_bytes));
         }
     }
 }

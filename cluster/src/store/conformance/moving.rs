@@ -44,6 +44,17 @@ impl KeyValueEngine for MovingEngine {
         self.0.scan(space, from, to, visit)
     }
 
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.0.scan_part(space, from, to, budget, visit)
+    }
+
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         self.0.scan_hot(space, visit)
     }

@@ -194,20 +194,30 @@ impl KeyValueEngine for SledEngine {
         to: &[u8],
         visit: RowVisitor<'_>,
     ) -> io::Result<()> {
+        self.scan_part(space, from, to, u64::MAX, visit).map(drop)
+    }
+
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
         if from >= to {
-            return Ok(());
+            return Ok(None);
         }
         // The function `visit` may read from the engine, so the lock is released before the scan.
         let (table, scan) = self.shard(space)?.with_database(|database| {
-            let scan = self.cold.group(space).and_then(|cold| cold.begin_scan(from, to));
+            let scan = self.cold.group(space).and_then(|cold| cold.begin_scan(from, to, budget));
             Ok((Arc::clone(database.table(space)?), scan))
         })?;
-        let Some(mut scan) = scan else { return scan_table(&*table, from, to, visit) };
-        let mut next = Some(from.to_vec());
-        while let Some(from) = next {
-            next = scan.visit_from(&from, table.rows(&from, Some(to)), visit)?;
+        match scan {
+            Some(scan) => scan
+                .run(from, |scan, from| scan.visit_from(from, table.rows(from, Some(to)), visit)),
+            None => scan_table(&*table, from, to, visit).map(|()| None),
         }
-        Ok(())
     }
 
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {

@@ -48,6 +48,13 @@ impl RunningSum {
             self.next.push(0);
         }
     }
+
+    /// Records that the scan has found no further row before this key. A row that appears there later is not a part of the rest.
+    fn skip_to(&mut self, key: &[u8]) {
+        if *key > *self.next {
+            key.clone_into(&mut self.next);
+        }
+    }
 }
 
 /// All running dumps of a group, by id. If a dump has failed, the map contains the reason instead of the dump.
@@ -158,14 +165,16 @@ impl Dump {
 
     /// Returns the next rows, about `bytes` bytes, or `None` after the last row.
     ///
-    /// A piece is empty if all its rows were created after the dump began. They count towards `bytes`, because writers wait
-    /// during the read. The pieces that only check the sum are empty too.
+    /// Deleted rows, and those that were created after the dump began, count towards `bytes`, because writers wait during the
+    /// read. So a piece can be empty. The pieces that only check the sum are empty too.
     pub(crate) fn next(&mut self, bytes: usize) -> io::Result<Option<BTreeMap<Vec<u8>, Bytes>>> {
         let mut dumps = self.rows.dumps.lock();
         let dump = dumps.active(self.id)?;
         let (mut piece, mut size, mut last) = (BTreeMap::new(), 0, None);
         let from = keys::row(&dump.next);
-        self.rows.engine.scan(self.rows.space, &from, &[keys::ROW_CHUNK], &mut |key, stored| {
+        let StateRows { engine, space, .. } = &*self.rows;
+        let to = &[keys::ROW_CHUNK];
+        let pause = engine.scan_part(*space, &from, to, bytes as u64, &mut |key, stored| {
             dump.sum.iter_mut().for_each(|sum| sum.pass(key, stored));
             self.rows.visit_stored(&key[1..], stored, &mut |key, value| {
                 piece.insert(key.to_vec(), Bytes::copy_from_slice(value));
@@ -177,18 +186,17 @@ impl Dump {
                 ControlFlow::Break(())
             })
         })?;
-        if let (None, Some(sum)) = (&last, &mut dump.sum)
-            && sum.next[0] == keys::ROW
-        {
-            sum.next = vec![keys::ROW_CHUNK];
+        if let (None, Some(sum)) = (&last, &mut dump.sum) {
+            sum.skip_to(pause.as_deref().unwrap_or(to));
         }
-        if piece.is_empty() && dump.saved.first_key().is_none() {
+        let next = last.map(|last| keys::next(&last)).or_else(|| Some(pause?[1..].to_vec()));
+        if next.is_none() && piece.is_empty() && dump.saved.first_key().is_none() {
             dump.next = vec![0xff; KEY_LIMIT + 1];
             let has_ended =
                 dump.sum.as_mut().map_or(Ok(true), |sum| self.sum_chunks(sum, bytes))?;
             return Ok((!has_ended).then_some(piece));
         }
-        dump.next = last.map_or_else(|| vec![0xff; KEY_LIMIT + 1], |last| keys::next(&last));
+        dump.next = next.unwrap_or_else(|| vec![0xff; KEY_LIMIT + 1]);
         let mut saved_size = 0;
         while let Some(key) = dump.saved.first_key().filter(|it| **it < dump.next).cloned() {
             // After a purge, any number of saved rows can lie between two stored ones.
@@ -210,12 +218,17 @@ impl Dump {
     /// Adds about `bytes` of chunks to the sum. After the last one, checks the sum and returns true.
     fn sum_chunks(&self, sum: &mut RunningSum, bytes: usize) -> io::Result<bool> {
         let StateRows { engine, space, .. } = &*self.rows;
-        let mut size = 0;
-        engine.scan(*space, &sum.next.clone(), keys::STATE_END, &mut |key, chunk| {
-            sum.pass(key, chunk);
-            size += key.len() + chunk.len();
-            Ok(if size < bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        })?;
+        let (from, mut size) = (sum.next.clone(), 0);
+        let pause =
+            engine.scan_part(*space, &from, keys::STATE_END, bytes as u64, &mut |key, chunk| {
+                sum.pass(key, chunk);
+                size += key.len() + chunk.len();
+                Ok(if size < bytes { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            })?;
+        if let Some(key) = pause {
+            sum.skip_to(&key);
+            return Ok(false);
+        }
         if size < bytes && sum.rest != Checksum::default() {
             let reason = "its records do not match their checksum";
             engine.cold(*space).inspect(|cold| cold.report_damage(reason));

@@ -271,7 +271,7 @@ fn a_scan_jumps_over_dead_rows_that_an_earlier_scan_has_passed() {
     replica.move_rows();
     let (from, to) = (keys::row(b"c"), keys::row(b"d"));
     let jump = |replica: &Replica| {
-        let mut scan = replica.cold().begin_scan(&from, &to).unwrap();
+        let mut scan = replica.cold().begin_scan(&from, &to, u64::MAX).unwrap();
         let hot = std::iter::empty::<std::io::Result<(Bytes, Bytes)>>();
         scan.visit_from(&from, hot, &mut |_, _| Ok(ControlFlow::Break(()))).unwrap()
     };
@@ -280,6 +280,31 @@ fn a_scan_jumps_over_dead_rows_that_an_earlier_scan_has_passed() {
     replica.put('c', 500..501, 1);
     assert_eq!(jump(&replica), Some(keys::row(&key('c', 500))));
     replica.assert_rows();
+}
+
+/// Writers wait while a dump reads one piece.
+#[test]
+fn deleted_rows_and_chunks_count_towards_the_size_of_a_piece() {
+    for (row_bytes, are_tombstones_cold) in [(1000, false), (1000, true), (10_000, true)] {
+        let mut replica = Replica::new();
+        replica.put('c', 0..100, row_bytes);
+        replica.move_rows();
+        replica.delete('c', 0..99);
+        replica.rows.flush_buffer().unwrap();
+        if are_tombstones_cold {
+            replica.move_rows();
+        }
+        let (mut dump, expected) = (replica.rows.dump().unwrap(), replica.expected.clone());
+        let (mut dumped, mut pieces) = (Model::new(), 0);
+        while let Some(piece) = dump.next(10_000).unwrap() {
+            dumped.extend(piece);
+            pieces += 1;
+            // The dump has passed this key.
+            replica.put('c', 0..1, row_bytes + pieces);
+        }
+        assert!(dumped == expected);
+        assert!(pieces >= 99 * row_bytes / 15_000, "{pieces} pieces for rows of {row_bytes} bytes");
+    }
 }
 
 /// The tree of the library cannot open after 256 ingestions without a merge. It also forgets which one is the newest.

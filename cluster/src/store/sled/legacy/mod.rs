@@ -95,6 +95,17 @@ impl KeyValueEngine for SharedEngine {
         self.engine.scan(space, from, to, visit)
     }
 
+    fn scan_part(
+        &self,
+        space: KeySpace,
+        from: &[u8],
+        to: &[u8],
+        budget: u64,
+        visit: RowVisitor<'_>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        self.engine.scan_part(space, from, to, budget, visit)
+    }
+
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         self.engine.scan_hot(space, visit)
     }
