@@ -54,6 +54,8 @@ table! {
             "Size of the files of the database and of the log";
         COLD_BYTES = "durahub_store_cold_bytes", Bytes,
             "Size of the files of the cold rows";
+        MOVES_WAITING = "durahub_store_moves_waiting", Count,
+            "1 if cold rows are turned on, but no row may move yet";
         DAMAGED_PARTITIONS = "durahub_store_damaged_partitions", Count,
             "Partitions whose replica on this node runs although some of its cold rows are damaged";
         ROW_BYTES = "durahub_store_row_bytes", Bytes,

@@ -326,12 +326,15 @@ fn table(status: &StatusResponse) -> String {
             crate::input::duration::format(std::time::Duration::from_secs(age))
         ),
     };
+    let awaited = status.nodes.iter().filter(|node| !node.wait_reason.is_empty());
+    let waits: Vec<_> = awaited.map(|node| format!("WAITING: {}.\n", node.wait_reason)).collect();
     format!(
-        "cluster {}, {} partitions, {replication}, seen by node {}\n{backup}{}\n{nodes}\n{partitions}",
+        "cluster {}, {} partitions, {replication}, seen by node {}\n{backup}{}{}\n{nodes}\n{partitions}",
         status.cluster,
         status.partitions,
         status.node,
-        warning(status)
+        warning(status),
+        waits.concat()
     )
 }
 
@@ -373,6 +376,7 @@ fn as_json(status: &StatusResponse) -> serde_json::Value {
             "votesIn": node.votes_in,
             "holds": node.holds,
             "slowReason": node.slow_reason,
+            "waitReason": node.wait_reason,
         })
     });
     let groups = status.groups.iter().map(|group| {

@@ -60,6 +60,10 @@ impl CommandSets {
         self.own
     }
 
+    pub(crate) fn baseline(&self) -> u32 {
+        self.baseline
+    }
+
     pub(crate) fn record(&self, node: u64, report: &NodeReport) {
         let sets = Reported { own: report.command_set, confirmed: report.confirmed_command_set };
         let earlier = self.reported.lock().insert(node, sets);

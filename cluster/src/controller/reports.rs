@@ -244,18 +244,19 @@ impl ReportCollector {
         reports
     }
 
-    /// Whether all members know this format of the data folder. As for the command set, the last report of a node counts.
-    pub(crate) async fn do_all_nodes_know_format(&self, format: u32) -> bool {
-        let (node, metadata) = (self.metadata.node_id, self.metadata.read_stale_or_initial());
-        if !metadata.nodes.contains_key(&node) {
-            // The local metadata does not list this node yet, so other members may be missing from it too.
-            return self.groups[0].is_only_member();
+    /// Requests a report from each other member. Returns the metadata that lists them, or `None` if it may lack some.
+    pub(crate) async fn ask_all_members(&self) -> Option<Metadata> {
+        let metadata = self.metadata.read_stale_or_initial();
+        if !metadata.nodes.contains_key(&self.metadata.node_id) {
+            return self.groups[0].is_only_member().then_some(metadata);
         }
         self.collect_from_others(&metadata, REPORT_TIMEOUT, |_| Vec::new()).await;
-        let formats = self.other_formats.lock();
-        metadata
-            .other_members(node)
-            .all(|other| formats.get(&other.node).is_some_and(|known| *known >= format))
+        Some(metadata)
+    }
+
+    /// The newest format of the data folder that another node knows, by its last report since the start of this node.
+    pub(crate) fn reported_format(&self, node: u64) -> Option<u32> {
+        self.other_formats.lock().get(&node).copied()
     }
 
     /// Determines the newest command set that all nodes know.

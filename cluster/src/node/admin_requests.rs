@@ -21,6 +21,7 @@ use crate::metadata::archive::ArchiveRecord;
 use crate::metadata::command::{MetadataCommand, MetadataReply, SetState};
 use crate::metadata::{MemberState, Metadata, NodeRecord};
 use crate::node::NodeServices;
+use crate::node::formats::wait_reason;
 use crate::peer::{Call, Method};
 
 /// Time limit for a leader transfer that an operator has requested. It includes repeated attempts.
@@ -92,9 +93,14 @@ impl NodeServices {
         let is_listed =
             |node: &&NodeRecord| node.state() != MemberState::Removed || node.node == own_id;
         let listed = metadata.nodes.values().filter(is_listed);
-        let nodes = listed
-            .map(|node| node_status(node, &reports, &groups, self.reports.slow_node()))
-            .collect();
+        let status = |node: &NodeRecord| {
+            let mut status = node_status(node, &reports, &groups, self.reports.slow_node());
+            if node.is_member() && node.node != own_id {
+                status.wait_reason = wait_reason(&self.reports, node.node).unwrap_or_default();
+            }
+            status
+        };
+        let nodes = listed.map(status).collect();
         Ok(StatusResponse {
             cluster: self.identity.cluster.clone(),
             node: own_id,
@@ -290,6 +296,7 @@ fn node_status(
         leads: groups.iter().filter(|group| group.leader == Some(node.node)).count() as u32,
         votes_in: groups.iter().filter(votes).count() as u32,
         holds: report.map_or(0, |report| report.groups.len() as u32),
+        wait_reason: String::new(),
     }
 }
 

@@ -23,6 +23,7 @@ use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
 use crate::node::data_dir::{DataDir, NodeIdentity};
+use crate::node::formats::needed_format;
 use crate::node::identity::{FORMAT, SHARDS_FORMAT};
 use crate::peer::PeerError;
 
@@ -196,8 +197,10 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
                         let members = answer.members.into_iter();
                         address_book.extend(members.map(|member| (member.node, member.address)));
                     }
+                    let has_cold_tables = !config.options.cold_tables.is_empty();
+                    let format = needed_format(answer.data_format, has_cold_tables);
                     return Ok(NodeIdentity {
-                        format: SHARDS_FORMAT,
+                        format: format.max(SHARDS_FORMAT),
                         cluster: answer.cluster,
                         node: answer.node,
                         partitions: answer.partitions,

@@ -9,6 +9,7 @@
 //!
 //! - [`startup`]: opens the data folder, the database and the groups;
 //! - [`data_dir`], [`identity`]: the data folder, and the identity of the node in it;
+//! - [`formats`]: raises the format of the data folder;
 //! - [`join`]: determines the node id and the cluster id;
 //! - [`registration`]: registers the node in the cluster metadata;
 //! - [`removal`]: notices that the cluster has removed the node;
@@ -20,6 +21,7 @@
 
 pub(crate) mod admin_requests;
 pub mod data_dir;
+mod formats;
 pub(crate) mod identity;
 pub mod join;
 mod late_damage;
@@ -73,6 +75,7 @@ use crate::store::cold::ColdGroup;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, FORMAT, NodeIdentity};
+use formats::FormatUpgrade;
 use join::check_addresses;
 use late_damage::LateDamage;
 use reachability::Reachability;
@@ -242,12 +245,17 @@ impl Node {
             &options,
         )
         .await;
+        let format_upgrade = FormatUpgrade {
+            node: node_id,
+            engine: Arc::clone(&engine),
+            reports: Arc::clone(&reports),
+            data_dir: Arc::clone(&data_dir),
+            has_cold_tables: !options.cold_tables.is_empty(),
+        };
         let mut tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
-            tokio::spawn(Arc::clone(&store).compact_regularly()),
-            tokio::spawn(
-                store.raise_format(Arc::clone(&data_dir), !options.cold_tables.is_empty()),
-            ),
+            tokio::spawn(store.compact_regularly()),
+            tokio::spawn(format_upgrade.run()),
         ];
         metrics::DAMAGED_PARTITIONS.set(0.0);
         if engine.cold_tier().is_some_and(|cold| cold.groups().iter().any(ColdGroup::is_wanted)) {

@@ -21,6 +21,7 @@ use crate::metadata::command::MetadataCommand;
 use crate::metadata::incarnations::is_removal;
 use crate::metadata::{MemberState, NodeRecord};
 use crate::node::NodeServices;
+use crate::node::formats::common_format;
 use crate::partition::Partition;
 use crate::peer::application::MessageChannel;
 use crate::peer::{
@@ -217,7 +218,10 @@ impl PeerService for NodeServices {
             if !reply.refused.is_empty() {
                 return Err(GreetingError::Mismatch(reply.refused));
             }
-            let nodes = self.metadata.read_stale().nodes.into_values();
+            let metadata = self.metadata.read_stale();
+            let others = metadata.other_members(self.identity.node).map(|it| it.node);
+            let data_format = common_format(&self.reports, others.filter(|it| *it != reply.node));
+            let nodes = metadata.nodes.into_values();
             let active = nodes.filter(|node| node.state() == MemberState::Active);
             Ok(JoinResponse {
                 cluster: self.identity.cluster.clone(),
@@ -226,6 +230,7 @@ impl PeerService for NodeServices {
                 members: active
                     .map(|node| Member { node: node.node, address: node.address })
                     .collect(),
+                data_format,
             })
         })
     }

@@ -14,7 +14,6 @@ use crate::controller::reports::{ReportCollector, StoreReport};
 use crate::host::spawn_blocking;
 use crate::metrics;
 use crate::node::data_dir::DataDir;
-use crate::node::identity::{COLD_FORMAT, FORMAT, SHARDS_FORMAT};
 use crate::partition::Partition;
 use crate::store::space::{DiskSpace, StoreSizes, Urgency};
 use crate::store::{FaultHook, KeyValueEngine, WriteBatch};
@@ -112,70 +111,6 @@ impl StoreTasks {
         }
     }
 
-    /// Raises the format of the data folder as far as no node can return to an older version.
-    pub(crate) async fn raise_format(
-        self: Arc<Self>,
-        data_dir: Arc<Mutex<Option<DataDir>>>,
-        has_cold_tables: bool,
-    ) {
-        if !self.reach_format(&data_dir, SHARDS_FORMAT).await {
-            return;
-        }
-        self.allow_split();
-        for format in SHARDS_FORMAT + 1..=FORMAT {
-            if format == COLD_FORMAT && !has_cold_tables {
-                continue;
-            }
-            if !self.reach_format(&data_dir, format).await {
-                return;
-            }
-            if format == COLD_FORMAT {
-                allow_moves(&*self.engine);
-            }
-        }
-        // The split of a shared database can take long.
-        while has_cold_tables && !allow_moves(&*self.engine) {
-            sleep(CHECK_PAUSE).await;
-        }
-    }
-
-    /// Sets a format when all nodes know it. Returns false if the node has no data folder.
-    async fn reach_format(&self, data_dir: &Arc<Mutex<Option<DataDir>>>, format: u32) -> bool {
-        loop {
-            let current = data_dir.lock().as_ref().map(|folder| folder.identity().format);
-            if current.is_none_or(|current| current >= format) {
-                return current.is_some();
-            }
-            if !self.reports.do_all_nodes_know_format(format).await {
-                sleep(CHECK_PAUSE).await;
-                continue;
-            }
-            let data_dir = Arc::clone(data_dir);
-            let write = move || data_dir.lock().as_mut().map(|it| it.set_format(format));
-            match spawn_blocking(write).await {
-                Ok(Some(Ok(()))) => return true,
-                Ok(Some(Err(error))) => {
-                    tracing::warn!(%error, "could not store the format of the data folder");
-                    sleep(IDLE_TIME).await;
-                }
-                _ => return false,
-            }
-        }
-    }
-
-    fn allow_split(&self) {
-        let Some(space) = self.engine.disk_space().filter(|it| it.has_shared_database()) else {
-            return;
-        };
-        space.allow_split();
-        if let Some(reason) = space.obstacle() {
-            tracing::warn!(
-                reason,
-                "the node cannot split its database into shards yet, so a purge frees little disk space"
-            );
-        }
-    }
-
     async fn compact_all(self: &Arc<Self>) {
         // The second call purges the log up to the position of the first one.
         self.shorten_logs().await;
@@ -264,15 +199,6 @@ impl StoreTasks {
         let mut report = self.reports.store.lock();
         *report = StoreReport { store_bytes, row_bytes, memory_bytes, obstacle, ..*report };
     }
-}
-
-/// Lets rows move to cold files. Returns false if the node must first split a shared database.
-pub(super) fn allow_moves(engine: &dyn KeyValueEngine) -> bool {
-    let is_split = !engine.disk_space().is_some_and(DiskSpace::has_shared_database);
-    if is_split {
-        engine.cold_tier().inspect(|cold| cold.allow_moves());
-    }
-    is_split
 }
 
 /// Writes each change of the command set that all nodes have confirmed to the data folder, if the node has one.
