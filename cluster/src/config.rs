@@ -134,6 +134,9 @@ pub struct Options {
     /// Whether the logs keep their entries until the program has archived them.
     #[doc(hidden)]
     pub archives_logs: bool,
+    /// Usual time until the program archives an entry.
+    #[doc(hidden)]
+    pub archive_interval: Duration,
     /// The first bytes of the keys whose rows move from the database to cold files. If there are none, no row moves.
     #[doc(hidden)]
     pub cold_tables: &'static [u8],
@@ -165,6 +168,7 @@ impl Default for Options {
             commit: String::new(),
             backup_keys: Vec::new(),
             archives_logs: false,
+            archive_interval: Duration::ZERO,
             cold_tables: &[],
             cold_move_bytes: MOVE_BYTES,
             open_cold_files: OPEN_FILES,

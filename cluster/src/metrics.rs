@@ -2,18 +2,21 @@
 
 use std::sync::LazyLock;
 
-use metrics::{Gauge, Histogram, Unit};
+use metrics::{Counter, Gauge, Histogram, Unit};
 
 /// Declares all metrics of this package and the function [`describe`]. A metric of the whole node becomes a static
 /// variable. A metric of each partition becomes a function with the number of the partition as its argument.
 macro_rules! table {
     (
         histograms { $($histogram:ident = $h_name:literal, $h_unit:ident, $h_help:literal;)* }
+        counters { $($counter:ident = $c_name:literal, $c_help:literal;)* }
         gauges { $($gauge:ident = $g_name:literal, $g_unit:ident, $g_help:literal;)* }
         partition_gauges { $($function:ident = $p_name:literal, $p_unit:ident, $p_help:literal;)* }
     ) => {
         $(#[doc = $h_help] pub(crate) static $histogram: LazyLock<Histogram> =
             LazyLock::new(|| metrics::histogram!($h_name));)*
+        $(#[doc = $c_help] pub(crate) static $counter: LazyLock<Counter> =
+            LazyLock::new(|| metrics::counter!($c_name));)*
         $(#[doc = $g_help] pub(crate) static $gauge: LazyLock<Gauge> =
             LazyLock::new(|| metrics::gauge!($g_name));)*
         $(#[doc = $p_help] pub(crate) fn $function(group: u32) -> Gauge {
@@ -24,6 +27,9 @@ macro_rules! table {
         /// before this call and before it starts a node. Otherwise the metrics are lost.
         pub fn describe() {
             $(metrics::describe_histogram!($h_name, Unit::$h_unit, $h_help);)*
+            $(metrics::describe_counter!($c_name, $c_help);)*
+            // An alert sees the first increase of a counter only if it has had the value 0.
+            $($counter.increment(0);)*
             $(metrics::describe_gauge!($g_name, Unit::$g_unit, $g_help);)*
             $(metrics::describe_gauge!($p_name, Unit::$p_unit, $p_help);)*
         }
@@ -41,6 +47,12 @@ table! {
         BATCH_COMMANDS = "durahub_proposal_batch_commands", Count,
             "Number of commands in one log entry";
     }
+    counters {
+        FAILED_MOVES = "durahub_store_failed_moves_total",
+            "Compactions of the database and moves to cold files that have failed";
+        FAILED_MERGES = "durahub_store_failed_merges_total",
+            "Steps of merges of cold files that have failed";
+    }
     gauges {
         QUEUE_DEPTH = "durahub_log_queue_depth", Count,
             "Log writes that were waiting when the last flush round began";
@@ -54,6 +66,8 @@ table! {
             "Size of the files of the database and of the log";
         COLD_BYTES = "durahub_store_cold_bytes", Bytes,
             "Size of the files of the cold rows";
+        DEAD_BYTES = "durahub_store_cold_dead_bytes", Bytes,
+            "Size of the deleted and replaced rows in the cold files, before compression. Merges drop them";
         MOVES_WAITING = "durahub_store_moves_waiting", Count,
             "1 if cold rows are turned on, but no row may move yet";
         DAMAGED_PARTITIONS = "durahub_store_damaged_partitions", Count,

@@ -99,6 +99,15 @@ groups:
         annotations:
           summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory. Turn on storage.cold_rows, set a retention, or add memory."
           runbook: "docs/alerts.md#durahubdataoutgrowsmemory"
+      - alert: DurahubMovesStuck
+        expr: |
+          increase(durahub_store_failed_moves_total[30m]) + increase(durahub_store_failed_merges_total[30m]) > 2
+            or durahub_store_moves_waiting > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot compact its database or move its rows, so it needs more and more disk space and memory."
+          runbook: "docs/alerts.md#durahubmovesstuck"
       - alert: DurahubCallsFail
         expr: |
           sum by (namespace, job) (rate(durahub_requests_total{code=~"INTERNAL|UNKNOWN|DATA_LOSS|UNAVAILABLE"}[5m]))

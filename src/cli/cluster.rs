@@ -111,7 +111,7 @@ enum ClusterCommand {
     /// Return the space of deleted instances to the disk now, and wait until that is done.
     ///
     /// The nodes continue to work meanwhile. They also compact by themselves, when much of their database is unused or
-    /// when their disk is almost full.
+    /// when their disk is almost full. After a success, no file of their store or log has a purged payload.
     Compact {
         /// Id of the node. Default: all nodes, one after the other.
         node_id: Option<u64>,

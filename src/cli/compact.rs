@@ -41,6 +41,12 @@ async fn compact(client: &mut AdminClient, node: u64) -> Result<String, AdminErr
         let text = format!("node {node} cannot compact its whole database, because {reason}");
         return Err(AdminError::Refused(text));
     }
+    if !after.compaction_failure.is_empty() {
+        let reason = after.compaction_failure;
+        let text =
+            format!("node {node} may still have deleted data in its files, because {reason}");
+        return Err(AdminError::Refused(text));
+    }
     let [before, after, rows] =
         [before.store_bytes, after.store_bytes, after.row_bytes].map(output::mebibytes);
     Ok(format!(

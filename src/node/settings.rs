@@ -54,6 +54,7 @@ pub(crate) fn cluster_settings(
     options.initial_members = config.initial_cluster.clone();
     options.join = config.join.clone();
     options.archives_logs = config.backup.continuous.is_some();
+    options.archive_interval = config.backup.continuous.unwrap_or_default();
     options.backup_keys = config.backup.encrypt_to.clone();
     options.zone = config.zone.clone();
     options.replication_factor = config.replication_factor;

@@ -239,6 +239,7 @@ fn page_of_metrics_is_up_to_date() {
         include_str!("../../cluster/src/metrics.rs").split_once("\ntable! {").unwrap();
     for (section, kind, labels) in [
         (" histograms {", MetricKind::Histogram, &[][..]),
+        (" counters {", MetricKind::Counter, &[]),
         (" gauges {", MetricKind::Gauge, &[]),
         (" partition_gauges {", MetricKind::Gauge, &["partition"]),
     ] {

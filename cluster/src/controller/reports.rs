@@ -39,10 +39,18 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct StoreReport {
     pub(crate) store_bytes: u64,
     pub(crate) row_bytes: u64,
-    pub(crate) is_compaction_requested: bool,
     pub(crate) obstacle: String,
-    /// Only this node uses this field.
+    pub(crate) failure: String,
+    /// Only this node uses the following fields.
     pub(crate) memory_bytes: u64,
+    pub(crate) compaction_requests: u64,
+    pub(crate) answered_requests: u64,
+}
+
+impl StoreReport {
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.answered_requests < self.compaction_requests
+    }
 }
 
 /// Creates the report of this node about its replicas, and requests the reports of the other nodes.
@@ -128,8 +136,9 @@ impl ReportCollector {
             data_format: self.data_format,
             store_bytes: store.store_bytes,
             row_bytes: store.row_bytes,
-            compacting: store.is_compaction_requested,
+            compacting: store.is_compacting(),
             compaction_obstacle: store.obstacle,
+            compaction_failure: store.failure,
             groups: self.groups.iter().filter_map(group_report).collect(),
             draining: self.is_draining.load(Ordering::Acquire),
             registering: !self.is_registered.load(Ordering::Acquire),

@@ -139,7 +139,7 @@ impl NodeServices {
 
     async fn request_compaction(&self, node: u64) -> Result<(), AdminError> {
         if node == self.identity.node {
-            self.reports.store.lock().is_compaction_requested = true;
+            self.reports.store.lock().compaction_requests += 1;
             return Ok(());
         }
         let metadata = self.metadata.read_stale();
@@ -292,6 +292,7 @@ fn node_status(
         row_bytes: report.map_or(0, |report| report.row_bytes),
         compacting: report.is_some_and(|report| report.compacting),
         compaction_obstacle: report.map(|it| it.compaction_obstacle.clone()).unwrap_or_default(),
+        compaction_failure: report.map(|it| it.compaction_failure.clone()).unwrap_or_default(),
         slow_reason: slow.filter(|it| it.node == node.node).map(|it| it.reason).unwrap_or_default(),
         leads: groups.iter().filter(|group| group.leader == Some(node.node)).count() as u32,
         votes_in: groups.iter().filter(votes).count() as u32,

@@ -17,9 +17,11 @@
 //! - [`admin_requests`]: answers the requests of operators;
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
 //! - [`store_tasks`]: background tasks for the database and the data folder;
+//! - [`compaction_requests`]: compacts everything when an operator asks for it;
 //! - [`late_damage`]: finds damaged cold rows, and has their replica replaced.
 
 pub(crate) mod admin_requests;
+mod compaction_requests;
 pub mod data_dir;
 mod formats;
 pub(crate) mod identity;
@@ -254,6 +256,7 @@ impl Node {
         };
         let mut tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
+            tokio::spawn(Arc::clone(&store).compact_on_request(options.archive_interval)),
             tokio::spawn(store.compact_regularly()),
             tokio::spawn(format_upgrade.run()),
         ];

@@ -132,7 +132,7 @@ impl PeerService for NodeServices {
             .boxed(),
             Method::Ask => self.call_application(call.payload).boxed(),
             Method::Compact => {
-                self.reports.store.lock().is_compaction_requested = true;
+                self.reports.store.lock().compaction_requests += 1;
                 future::ready(Ok(Bytes::new())).boxed()
             }
             Method::Report => {

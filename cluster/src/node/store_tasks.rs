@@ -27,17 +27,16 @@ const SHORT_LOG_TIME: Duration = Duration::from_secs(3);
 
 /// Returns the space of deleted rows and of old log entries to the disk.
 pub(crate) struct StoreTasks {
-    engine: Arc<dyn KeyValueEngine>,
-    groups: Arc<[Partition]>,
-    reports: Arc<ReportCollector>,
+    pub(super) engine: Arc<dyn KeyValueEngine>,
+    pub(super) groups: Arc<[Partition]>,
+    pub(super) reports: Arc<ReportCollector>,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
     kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
     fault: FaultHook,
     /// Only the first of several failures in a row is logged.
     has_reserve_failed: AtomicBool,
-    /// Whether the rows are stored since an operator has requested a compaction. The task that compacts must not write
-    /// them itself, because a write can wait for a compaction.
-    may_compact_all: AtomicBool,
+    /// Held during [`StoreTasks::with_space`]. Otherwise the reserve could grow into the space of a running copy.
+    space_work: tokio::sync::Mutex<()>,
 }
 
 impl StoreTasks {
@@ -56,7 +55,7 @@ impl StoreTasks {
             kept_free: Arc::clone(&options.kept_free),
             fault: options.fault.clone(),
             has_reserve_failed: AtomicBool::new(false),
-            may_compact_all: AtomicBool::new(false),
+            space_work: tokio::sync::Mutex::default(),
         });
         tasks.with_space(|_| Ok(())).await;
         tasks
@@ -71,13 +70,11 @@ impl StoreTasks {
             if is_short {
                 self.free_space_of_snapshots();
             }
-            let is_requested = self.reports.store.lock().is_compaction_requested;
-            let is_due = is_short || is_requested || stored.elapsed() >= IDLE_TIME;
+            let is_due = is_short || stored.elapsed() >= IDLE_TIME;
             if is_due {
                 stored = Instant::now();
             }
             self.store_rows(is_due).await;
-            self.may_compact_all.store(is_requested, Ordering::Relaxed);
             if is_short && shortened.elapsed() >= SHORT_LOG_TIME {
                 self.shorten_logs().await;
                 tracing::debug!("shortened the logs to free disk space");
@@ -86,16 +83,13 @@ impl StoreTasks {
         }
     }
 
-    /// Compacts the database when that is worthwhile, or when an operator requests it.
+    /// Compacts the database when that is worthwhile.
     pub(crate) async fn compact_regularly(self: Arc<Self>) {
         let (mut row_bytes, mut changed) = (0, Instant::now());
         loop {
             let report = self.reports.store.lock().clone();
             if report.row_bytes != row_bytes {
                 (row_bytes, changed) = (report.row_bytes, Instant::now());
-            }
-            if report.is_compaction_requested && self.may_compact_all.load(Ordering::Relaxed) {
-                self.compact_all().await;
             }
             let urgency = match ((self.disk_is_short)(), changed.elapsed() >= IDLE_TIME) {
                 (true, _) => Urgency::Short,
@@ -111,17 +105,8 @@ impl StoreTasks {
         }
     }
 
-    async fn compact_all(self: &Arc<Self>) {
-        // The second call purges the log up to the position of the first one.
-        self.shorten_logs().await;
-        self.with_space(|space| space.compact_all()).await;
-        self.shorten_logs().await;
-        self.with_space(|_| Ok(())).await;
-        self.reports.store.lock().is_compaction_requested = false;
-    }
-
     /// Deletes the surplus chunks of all replicas. If `with_buffers` is true, also writes their buffered changes.
-    async fn store_rows(&self, with_buffers: bool) {
+    pub(super) async fn store_rows(&self, with_buffers: bool) {
         for partition in self.groups.iter() {
             let Ok(replica) = partition.local_replica() else { continue };
             let mut is_due = with_buffers && replica.rows.has_buffered_changes();
@@ -143,26 +128,32 @@ impl StoreTasks {
     }
 
     /// Purges the log entries that were applied before the previous call, and deletes their files.
-    async fn shorten_logs(&self) {
+    pub(super) async fn shorten_logs(&self) {
         let replicas = self.groups.iter().filter_map(|partition| partition.group().ok());
         replicas.for_each(|group| group.shared_state().needs_shorter_log.notify_one());
         sleep(CHECK_PAUSE).await;
-        // Each sync deletes at most one file.
+        self.delete_log_files().await;
+    }
+
+    /// Deletes the obsolete files of the log. Each sync deletes at most one.
+    pub(super) async fn delete_log_files(&self) {
         let (flusher, mut before) = (&self.groups[0].inner.context.flusher, u64::MAX);
         while flusher.write(WriteBatch::new()).await.is_ok() {
             let bytes = self.engine.log_bytes();
-            if bytes >= std::mem::replace(&mut before, bytes) {
+            let has_shrunk = bytes < std::mem::replace(&mut before, bytes);
+            if !has_shrunk && !self.engine.is_replacing_log_files() {
                 break;
             }
         }
     }
 
     /// Runs `work` on a thread that may block. Then adapts the reserve, and publishes the sizes.
-    async fn with_space<T: Send + 'static>(
+    pub(super) async fn with_space<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&dyn DiskSpace) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         self.engine.disk_space()?;
+        let _only_work = self.space_work.lock().await;
         let tasks = Arc::clone(self);
         let run = move || {
             let space = tasks.engine.disk_space()?;
@@ -192,12 +183,13 @@ impl StoreTasks {
         let store_bytes = sizes.database_bytes + self.engine.log_bytes();
         metrics::SIZE_ON_DISK.set(store_bytes as f64);
         metrics::COLD_BYTES.set(sizes.cold_bytes as f64);
+        metrics::DEAD_BYTES.set(sizes.dead_bytes as f64);
         metrics::ROW_BYTES.set(sizes.row_bytes as f64);
         metrics::RESERVE_BYTES.set(sizes.reserve_bytes as f64);
         metrics::STORE_MEMORY.set(sizes.memory_bytes as f64);
         let StoreSizes { row_bytes, memory_bytes, .. } = sizes;
         let mut report = self.reports.store.lock();
-        *report = StoreReport { store_bytes, row_bytes, memory_bytes, obstacle, ..*report };
+        *report = StoreReport { store_bytes, row_bytes, memory_bytes, obstacle, ..report.clone() };
     }
 }
 

@@ -182,6 +182,14 @@ impl KeyValueEngine for DiskEngine {
         self.log.size_on_disk().unwrap_or(0)
     }
 
+    fn replace_log_files(&self) {
+        self.log.replace_segments();
+    }
+
+    fn is_replacing_log_files(&self) -> bool {
+        self.log.is_replacing_segments()
+    }
+
     fn disk_space(&self) -> Option<&dyn DiskSpace> {
         self.database.disk_space()
     }

@@ -10,11 +10,13 @@
 //! - [`replica_record`]: whether a node has a replica of a group, and the state of this replica;
 //! - [`keys`]: all stored keys;
 //! - [`stall`]: tells a stuck disk from a slow one;
-//! - [`space`] and [`reserve`]: keep the disk from filling up.
+//! - [`space`] and [`reserve`]: keep the disk from filling up;
+//! - [`backoff`]: delays the next attempt of a failed move or merge.
 //!
 //! The engine has no flush timer, no asynchronous flush and no transactions. Values are limited to [`VALUE_LIMIT`]
 //! bytes, because sled 0.34 writes larger leaves into separate files, each of which needs its own sync.
 
+mod backoff;
 pub(crate) mod cold;
 #[cfg(test)]
 mod conformance;
@@ -137,6 +139,14 @@ pub(crate) trait KeyValueEngine: Send + Sync + 'static {
     /// Size of the files of the Raft logs, in bytes.
     fn log_bytes(&self) -> u64 {
         0
+    }
+
+    /// Makes the next syncs replace all files of the Raft logs, one at a time, so that no deleted value remains in them.
+    fn replace_log_files(&self) {}
+
+    /// Whether further syncs are needed for [`KeyValueEngine::replace_log_files`].
+    fn is_replacing_log_files(&self) -> bool {
+        false
     }
 
     /// The disk space of the rows. `None` if the engine does not manage any.

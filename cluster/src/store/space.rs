@@ -48,6 +48,8 @@ pub(crate) struct StoreSizes {
     pub(crate) database_bytes: u64,
     /// The part of `database_bytes` that is in cold files.
     pub(crate) cold_bytes: u64,
+    /// Size of the entries in the cold files that a merge would drop.
+    pub(crate) dead_bytes: u64,
     /// Size of the live rows.
     pub(crate) row_bytes: u64,
     pub(crate) reserve_bytes: u64,
@@ -75,6 +77,9 @@ pub(crate) type WriteSlot = Arc<()>;
 pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Informs the engine about the stored rows of a group. The engine does not count them itself.
     fn set_rows(&self, group: u32, rows: RowTotals);
+
+    /// Informs the engine about the rows that a start has found in the database, and that no move would take.
+    fn add_staying_rows(&self, group: u32, rows: RowTotals);
 
     fn sizes(&self) -> StoreSizes;
 
@@ -111,8 +116,9 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Like [`DiskSpace::compact`], but only if writes wait for space and no other compaction runs.
     fn compact_if_full(&self) -> io::Result<bool>;
 
-    /// Like [`DiskSpace::compact`], but compacts everything, however little space that frees.
-    fn compact_all(&self) -> io::Result<()>;
+    /// Like [`DiskSpace::compact`], but compacts everything, however little space that frees. The inner result is an error if a
+    /// file can still contain deleted rows.
+    fn compact_all(&self) -> io::Result<io::Result<()>>;
 
     /// Whether rows are in the layout of format 3 and older.
     fn has_shared_database(&self) -> bool {

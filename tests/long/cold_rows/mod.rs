@@ -1,11 +1,15 @@
 //! Real servers with `storage.cold_rows`, and with files of some kilobytes.
 //!
 //! - [`setting`]: turning it on and off, and the ways on which rows reach a new data folder;
+//! - [`members`]: members that are dead or have not started yet;
+//! - [`compaction`]: what `cluster compact` promises;
 //! - [`damage`]: a flipped bit that a start does not see.
 //!
 //! `.ci/run cold-rows` also runs other tests with the setting.
 
+mod compaction;
 mod damage;
+mod members;
 mod setting;
 
 use std::path::{Path, PathBuf};

@@ -257,7 +257,9 @@ pub(super) async fn run(client: Client, payload_bytes: usize) -> bool {
 }
 
 async fn run_request(client: Client, request: wire::CreateInstanceRequest) -> bool {
+    let starts_later = request.scheduled_start_timestamp.is_some();
     match client.rpc().start_instance(request).await {
+        Ok(_) if starts_later => {}
         Ok(started) => drop(client.wait(&started.into_inner().instance_id).await),
         Err(refused) => {
             assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tonic::Code;
 
-use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, start};
+use super::nodes::{Deletion, Nodes, RECOVERY_LIMIT, run, start};
+use harness::actions::complete;
 use harness::wait::until_time;
+use harness::{Program, WorkerOptions};
 
 async fn fill_and_delete(count: u64, disk_mib: u64, payload_bytes: usize, deletion: Deletion) {
     let mut nodes = Nodes::start(count, disk_mib).await;
@@ -84,4 +86,33 @@ async fn node_starts_although_its_first_write_needs_a_compaction() {
     nodes.leave_free(17);
     nodes.cluster.restart(1).await;
     nodes.expect_instances(1, &ids).await;
+}
+
+/// A backlog stays in the database, and a copy of its large rows can be larger than the original.
+#[tokio::test(flavor = "multi_thread")]
+async fn purge_of_cold_rows_returns_their_space_on_a_disk_that_a_backlog_has_filled() {
+    const COLD_BYTES: &str = "durahub_store_cold_bytes";
+    let mut nodes = Nodes::prepare_partitions(1, 1024, 1).await;
+    nodes.cluster.options_mut(1).use_cold_rows(32 << 20);
+    nodes.cluster.start_nodes(1..=1).await;
+    let (server, client) = (nodes.cluster.node(1), nodes.cluster.node(1).client_in("tenth"));
+    let program = Program::new().orchestrator("End", |_| vec![complete(1, "")]);
+    let worker = program.run(&client, WorkerOptions::default());
+    for _ in 0..1000 {
+        assert!(run(client.clone(), 200_000).await);
+    }
+    drop(worker);
+    assert!(nodes.cluster.run_command(1, &["compact", "1"]).status.success());
+    let cold_bytes = server.metric(COLD_BYTES).await;
+
+    let mut waiting = start(300_000);
+    waiting.scheduled_start_timestamp.get_or_insert_default().seconds = 1 << 32;
+    nodes.fill_with(&waiting).await;
+    let percent = nodes.percent_used();
+    nodes.delete("tenth", Deletion::Purge);
+    // The purged instances have 19 % of the disk. The reserve for a copy of the backlog may take them.
+    let is_freed = async || {
+        server.metric(COLD_BYTES).await < cold_bytes / 10.0 && nodes.percent_used() + 15 <= percent
+    };
+    until_time(RECOVERY_LIMIT, "the cold files return their space", is_freed).await;
 }

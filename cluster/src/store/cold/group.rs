@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
 use std::{fs, io};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -12,8 +11,9 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::dead_ranges::DeadRanges;
 use super::file::{ColdFile, FileName, FileRecord, FileWriter};
 use super::runs::ColdRows;
-use super::{MakeRoom, Shared, manifest};
+use super::{MakeRoom, Shared, manifest, table_of};
 use crate::platform;
+use crate::store::backoff::Backoff;
 use crate::store::files::sync_dir;
 use crate::store::{closed, is_damaged};
 
@@ -33,8 +33,7 @@ pub(crate) struct ColdGroup {
     /// Damage that belongs to no single file.
     pub(super) damage: Mutex<Option<String>>,
     pub(super) dead_ranges: DeadRanges,
-    /// When a merge has last failed.
-    pub(super) failed: Mutex<Option<Instant>>,
+    pub(super) failed_merges: Mutex<Backoff>,
     /// True from the request of an operator until the merge of all runs begins.
     pub(super) must_merge_all: AtomicBool,
 }
@@ -56,7 +55,7 @@ impl ColdGroup {
             is_checked: AtomicBool::new(false),
             damage: Mutex::default(),
             dead_ranges: DeadRanges::default(),
-            failed: Mutex::default(),
+            failed_merges: Mutex::default(),
             must_merge_all: AtomicBool::new(false),
         };
         let open = |record: FileRecord| ColdFile::open(group.file_name(record.id, true), record);
@@ -93,6 +92,11 @@ impl ColdGroup {
     /// Whether a stored key would move.
     pub(crate) fn moves(&self, key: &[u8]) -> bool {
         self.shared.moves(key)
+    }
+
+    /// Like [`ColdGroup::moves`], but already before all nodes know the format.
+    pub(crate) fn will_move(&self, key: &[u8]) -> bool {
+        table_of(key).is_some_and(|table| self.shared.options.tables.contains(&table))
     }
 
     /// Deletes all cold rows. The tombstones in the database then look like rows, so the caller must delete its keys too, and

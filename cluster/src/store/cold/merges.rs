@@ -11,12 +11,13 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
 
 use super::MakeRoom;
 use super::group::{ColdGroup, RunWriter, is_worth_keeping};
 use super::moves::unix_seconds;
 use super::runs::{ColdRows, Merge, MergedEntries, Run};
+use crate::metrics;
+use crate::store::backoff::Backoff;
 use crate::store::space::Urgency;
 use crate::store::state::checksum::RowSum;
 use crate::store::{closed, damaged, keys};
@@ -27,8 +28,6 @@ const MIN_INPUTS: usize = 4;
 const READ_FILES: u64 = 4;
 /// Dead rows leave the disk after this time, however few they are. They may contain payloads that a user has purged.
 const DEAD_SECONDS: u64 = 7 * 24 * 3600;
-/// Pause after a failed step.
-const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 
 impl ColdGroup {
     /// Does one step of the merge that is most urgent. Returns false if there is none, or if the step has failed.
@@ -46,11 +45,14 @@ impl ColdGroup {
         }
         let Some(result) = rows.newest_merge() else { return false };
         let stepped = self.step(&mut rows, result, make_room).and_then(|()| change.commit(rows));
-        if let Err(reason) = &stepped
-            && reason.kind() != closed().kind()
-        {
-            tracing::warn!(partition = self.number, %reason, "stopped a merge of cold files");
-            *self.failed.lock() = Some(Instant::now());
+        match &stepped {
+            Ok(()) => *self.failed_merges.lock() = Backoff::default(),
+            Err(reason) if reason.kind() == closed().kind() => {}
+            Err(reason) => {
+                tracing::warn!(partition = self.number, %reason, "stopped a merge of cold files");
+                metrics::FAILED_MERGES.increment(1);
+                self.failed_merges.lock().note_failure(reason);
+            }
         }
         stepped.is_ok()
     }
@@ -60,8 +62,14 @@ impl ColdGroup {
         let rows = self.rows();
         let is_due =
             rows.newest_merge().is_some() || self.inputs_of_new_merge(&rows, urgency).is_some();
-        let has_just_failed = self.failed.lock().is_some_and(|it| it.elapsed() < FAILURE_PAUSE);
-        is_due && !has_just_failed && self.may_change()
+        is_due && !self.failed_merges.lock().is_waiting() && self.may_change()
+    }
+
+    /// Whether the dead entries have twice the size at which their merge begins.
+    pub(crate) fn are_merges_late(&self) -> bool {
+        let rows = self.rows();
+        rows.dead_bytes() > 2 * self.tolerated_bytes(&rows, Urgency::Busy)
+            && self.needs_merge(Urgency::Busy)
     }
 
     /// Whether further steps would free space on a full disk.
@@ -73,12 +81,23 @@ impl ColdGroup {
 
     /// Makes the next steps drop all dead entries. See [`ColdGroup::is_merging_all`].
     pub(crate) fn request_merge_of_all(&self) {
+        *self.failed_merges.lock() = Backoff::default();
         self.must_merge_all.store(self.rows().dead_bytes() > 0, Ordering::Release);
     }
 
     pub(crate) fn is_merging_all(&self) -> bool {
         self.must_merge_all.load(Ordering::Acquire)
             || self.rows().runs.last().is_some_and(|run| run.merge.is_some())
+    }
+
+    /// Fails if the last step has failed, or if damage prevents moves and merges.
+    pub(crate) fn merge_result(&self) -> io::Result<()> {
+        let failure = self.failed_merges.lock().reason().map(str::to_owned);
+        let Some(reason) = self.damage().or(failure) else { return Ok(()) };
+        let partition = self.number;
+        Err(io::Error::other(format!(
+            "partition {partition} cannot merge its cold files: {reason}"
+        )))
     }
 
     /// The largest growth of the files during a merge. Each input keeps a file until the merge has passed all of it.

@@ -34,6 +34,13 @@ impl ColdGroup {
         Move { change, is_active, tables, old, new, writer: RunWriter::new(self, make_room) }
     }
 
+    /// Begins a move that takes no rows, and so needs no new database. It ends with [`Move::commit`]. Returns `None` if it
+    /// could change nothing.
+    pub(crate) fn begin_deletions<'a>(&'a self, make_room: MakeRoom<'a>) -> Option<Move<'a>> {
+        let moving = Move { tables: &[], ..self.begin_move(make_room) };
+        (moving.is_active && !moving.old.runs.is_empty()).then_some(moving)
+    }
+
     /// How many bytes of rows a caller of [`ColdGroup::add_new_rows`] should collect.
     pub(crate) fn load_bytes(&self) -> u64 {
         self.shared.load_bytes
@@ -84,6 +91,22 @@ impl Move<'_> {
             self.writer.add(key, cold_value)?;
         }
         Ok(moves || value.is_empty())
+    }
+
+    /// The first stored key at or after `from` that can hide a cold row.
+    pub(crate) fn next_cold_key(&self, from: &[u8]) -> Option<Vec<u8>> {
+        self.old.next_cold_key(from)
+    }
+
+    /// Adds the run below the current database, in which the taken entries must be durable. Returns the size of the rows that
+    /// have died.
+    pub(crate) fn commit(mut self) -> io::Result<u64> {
+        let dead_bytes = self.old.live.bytes.saturating_sub(self.new.live.bytes);
+        if dead_bytes > 0 {
+            self.new.add_run(&mut self.writer)?;
+            self.change.commit(self.new)?;
+        }
+        Ok(dead_bytes)
     }
 
     /// Translates the entry of a key that has changed during the move, from the old database to the new one.

@@ -93,7 +93,7 @@ impl ColdRows {
         self.files().map(|file| file.memory_bytes()).sum()
     }
 
-    pub(super) fn dead_bytes(&self) -> u64 {
+    pub(crate) fn dead_bytes(&self) -> u64 {
         self.runs.iter().map(Run::entry_bytes).sum::<u64>().saturating_sub(self.live.bytes)
     }
 

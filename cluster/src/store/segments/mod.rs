@@ -63,6 +63,8 @@ struct OpenLog {
     allocated: usize,
     /// The changes since the last sync.
     next_frame: FrameBuilder,
+    /// The segments up to this number must go, however many current values they have.
+    replaced_up_to: Option<u64>,
 }
 
 impl SegmentLog {
@@ -111,6 +113,7 @@ impl SegmentLog {
             end: torn.start,
             allocated: torn.end,
             next_frame: FrameBuilder::default(),
+            replaced_up_to: None,
         };
         Ok(Self { open: Mutex::new(Some(open)), syncing: Mutex::default() })
     }
@@ -164,18 +167,31 @@ impl SegmentLog {
         if deletes_oldest {
             log.copy_oldest()?;
         }
-        if !log.next_frame.is_empty() {
+        let has_changes = !log.next_frame.is_empty();
+        if has_changes {
             log.write_frame()?;
-            if log.end >= log.manifest.segment_bytes {
-                log.begin_segment()?;
-            } else {
-                let file = Arc::clone(&log.newest);
-                drop(log);
-                host::sync_data(&file)?;
-                log = self.lock()?;
-            }
+        }
+        let is_full = has_changes && log.end >= log.manifest.segment_bytes;
+        if is_full || log.is_replaced(log.manifest.last) {
+            log.begin_segment()?;
+        } else if has_changes {
+            let file = Arc::clone(&log.newest);
+            drop(log);
+            host::sync_data(&file)?;
+            log = self.lock()?;
         }
         if deletes_oldest { log.delete_oldest() } else { Ok(()) }
+    }
+
+    /// Makes the next sync begin a new segment, and the following ones delete all others.
+    pub(crate) fn replace_segments(&self) {
+        if let Ok(mut log) = self.lock() {
+            log.replaced_up_to = Some(log.manifest.last);
+        }
+    }
+
+    pub(crate) fn is_replacing_segments(&self) -> bool {
+        self.lock().is_ok_and(|log| log.is_replaced(log.manifest.first))
     }
 
     pub(crate) fn size_on_disk(&self) -> io::Result<u64> {
@@ -230,7 +246,7 @@ impl OpenLog {
         Ok(())
     }
 
-    /// Syncs the full segment, ends it with an empty frame, and continues in a new segment.
+    /// Syncs the newest segment, ends it with an empty frame, and continues in a new segment.
     fn begin_segment(&mut self) -> io::Result<()> {
         host::sync_data(&self.newest)?;
         self.write_frame()?;
@@ -246,8 +262,13 @@ impl OpenLog {
     fn should_delete_oldest(&self) -> bool {
         let Manifest { first, last, segment_bytes, .. } = self.manifest;
         let full = (last - first) as usize;
-        (full > 0 && self.index.live_bytes_in(first) < segment_bytes / 32)
+        let is_cheap = self.index.live_bytes_in(first) < segment_bytes / 32;
+        (full > 0 && (is_cheap || self.is_replaced(first)))
             || (full > 2 && self.index.live_bytes_before(last) < full * segment_bytes / 2)
+    }
+
+    fn is_replaced(&self, segment: u64) -> bool {
+        Some(segment) <= self.replaced_up_to
     }
 
     fn copy_oldest(&mut self) -> io::Result<()> {

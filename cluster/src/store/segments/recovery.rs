@@ -45,7 +45,7 @@ pub(super) fn read_segment(
             bytes.len() >= manifest.segment_bytes
                 && torn.clone().skip(1).all(|at| frame_at(at).is_none())
         }
-        // An empty frame ends each full segment.
+        // An empty frame ends each older segment.
         false => frame_at(end).is_some(),
     };
     if !is_intact {

@@ -186,3 +186,20 @@ fn new_log_replaces_an_earlier_log_and_keeps_other_files() {
     assert!(!segment_path(dir.path(), 2).exists());
     assert_eq!(fs::read_to_string(dir.path().join("server.log")).unwrap(), "started");
 }
+
+#[test]
+fn replaced_segments_keep_their_current_values_and_no_others() {
+    let (dir, log) = three_segments();
+    log.write(vec![(vec![0], None), (vec![14], None)]).unwrap();
+    let expected = values(&log);
+    log.replace_segments();
+    while log.is_replacing_segments() {
+        log.sync().unwrap();
+    }
+    let files = fs::read_dir(dir.path()).unwrap();
+    let bytes: Vec<u8> = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap()).collect();
+    let has_value = |key: u8| bytes.windows(60).any(|it| it == [key + 1; 60]);
+    assert_eq!([0, 1, 13, 14].map(has_value), [false, true, true, false]);
+    log.close();
+    assert_eq!(values(&SegmentLog::open(dir.path()).unwrap()), expected);
+}

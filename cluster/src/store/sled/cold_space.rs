@@ -1,10 +1,10 @@
 //! Runs the merges of the cold files, and accounts for their disk space.
 
-use std::cmp::Reverse;
 use std::io;
 use std::time::{Duration, Instant};
 
 use super::SledEngine;
+use super::compaction::pause_after;
 use super::folders::shard_of;
 use crate::store::KeySpace;
 use crate::store::cold::ColdGroup;
@@ -23,30 +23,49 @@ pub(super) enum Merged {
 }
 
 impl SledEngine {
-    /// Does one step for the group with the most runs.
+    /// Does one step for the group with the most dead bytes, unless another one has many runs.
     pub(super) fn merge_cold_files(&self, urgency: Urgency) -> Merged {
         let due = self.cold.groups().iter().filter(|group| group.needs_merge(urgency));
-        let Some(group) = due.min_by_key(|group| Reverse(group.rows().run_count())) else {
-            return Merged::Nothing;
+        let priority = |group: &&ColdGroup| {
+            let rows = group.rows();
+            (rows.run_count().max(MAX_RUNS / 2), rows.dead_bytes())
         };
-        let (started, reserved) = (Instant::now(), self.reserve.bytes());
-        let has_merged = group.merge_step(urgency, &|bytes| self.make_room_for_copy(bytes));
-        self.reserve.count_as_borrowed(reserved, self.reserve.bytes());
-        if !has_merged {
+        let Some(group) = due.max_by_key(priority) else { return Merged::Nothing };
+        let started = Instant::now();
+        if !self.merge_step(group, urgency) {
             return Merged::Nothing;
         }
         if group.rows().run_count() > MAX_RUNS {
             return Merged::TooLittle;
         }
-        if matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late() {
-            std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
+        if self.should_pause(urgency) {
+            pause_after(started);
         }
         Merged::Step
     }
 
+    fn merge_step(&self, group: &ColdGroup, urgency: Urgency) -> bool {
+        self.with_reserve(|| group.merge_step(urgency, &|bytes| self.make_room_for_copy(bytes)))
+    }
+
+    /// Merges for up to this time while a group has far too many dead entries. Under a lasting overload, the next move is always
+    /// due, and one step between two moves drops less than they add.
+    pub(super) fn let_merges_catch_up(&self, urgency: Urgency, time: Duration) {
+        let end = Instant::now() + time;
+        while Instant::now() < end
+            && self.cold.groups().iter().any(ColdGroup::are_merges_late)
+            && self.merge_cold_files(urgency) != Merged::Nothing
+        {}
+    }
+
+    /// Whether moves and merges should leave half of the time to calls.
+    pub(super) fn should_pause(&self, urgency: Urgency) -> bool {
+        matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late()
+    }
+
     /// Whether rows arrive faster than moves with pauses take them away. The database would then grow, and with it the time of
     /// the next start. The first move of a group does not count, because it can have gigabytes.
-    pub(super) fn are_moves_late(&self) -> bool {
+    fn are_moves_late(&self) -> bool {
         let mut groups = self.cold.groups().iter().filter(|it| it.rows().run_count() > 0);
         groups.any(|group| {
             let usage = self.usage(shard_of(group.number()));
@@ -54,17 +73,21 @@ impl SledEngine {
         })
     }
 
-    /// Drops all dead entries of the cold files. This can take an hour, so moves run in between.
-    pub(super) fn merge_all_cold_files(&self) -> io::Result<()> {
+    /// Drops all dead entries of the cold files. This can take an hour, so moves run in between. The inner result is an error if
+    /// a group has kept some.
+    pub(super) fn merge_all_cold_files(&self) -> io::Result<io::Result<()>> {
+        let mut result = Ok(());
         for group in self.cold.groups() {
             group.request_merge_of_all();
             while group.is_merging_all() && group.needs_merge(Urgency::Busy) {
-                if !self.compact(Urgency::Busy)? {
+                // `compact` also returns false if the merge of another group has failed.
+                if !self.compact(Urgency::Busy)? && !self.merge_step(group, Urgency::Busy) {
                     break;
                 }
             }
+            result = result.and_then(|()| group.merge_result());
         }
-        Ok(())
+        Ok(result)
     }
 
     /// Compacts the shard of a group at once.
@@ -73,6 +96,11 @@ impl SledEngine {
         let options =
             super::compaction::CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
         self.compact_shard(&mut self.folders.lock(), KeySpace::State(group).shard(), options)?
+    }
+
+    #[cfg(test)]
+    pub(crate) fn move_deletions_of(&self, group: u32) -> io::Result<u64> {
+        self.move_deletions(&self.folders.lock(), KeySpace::State(group).shard(), false)
     }
 
     pub(super) fn can_merge_free_space(&self) -> bool {

@@ -27,7 +27,7 @@ use crate::store::space::RowTotals;
 use crate::store::{KeySpace, closed};
 
 /// Number of rows that are copied between two checks of the free disk space.
-const ROWS_PER_STEP: usize = 256;
+pub(super) const ROWS_PER_STEP: usize = 256;
 /// For smaller rows, a second write of the key needs more space than it saves.
 const LARGE_ROW_BYTES: usize = 512;
 /// When at most this number of changed keys is left, the last round begins. Writes are blocked during this round.
@@ -41,12 +41,17 @@ const MAX_ROUNDS: usize = 20;
 /// The options of one compaction.
 #[derive(Clone, Copy)]
 pub(super) struct CopyOptions {
-    /// The compaction fails if the copy becomes larger than this.
+    /// The compaction fails if the copy becomes larger than this, plus the growth of the original meanwhile.
     pub(super) max_bytes: u64,
     /// If true, the compaction sleeps half of the time, so that other work can continue.
     pub(super) is_slow: bool,
     /// The copy omits these rows.
     pub(super) dropped: Option<KeySpace>,
+}
+
+/// Sleeps as long as a piece of work has taken, so that other work can continue.
+pub(super) fn pause_after(started: Instant) {
+    std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
 }
 
 /// The write lock of a shard. No row can change while it is held.
@@ -70,6 +75,8 @@ struct Compaction<'a, 'b> {
     new: &'b Database,
     moves: Moves<'a>,
     options: CopyOptions,
+    /// Size of the old database at the beginning.
+    old_bytes: u64,
     /// Size of the new database at the last check.
     bytes: u64,
     /// The rows that the first round has copied so far.
@@ -144,6 +151,7 @@ impl SledEngine {
             new: &new,
             moves,
             options,
+            old_bytes: old.size(),
             bytes: 0,
             copied,
         };
@@ -194,7 +202,7 @@ impl<'a> Compaction<'a, '_> {
                 self.copy_changed()?;
             }
             if self.options.is_slow {
-                std::thread::sleep(started.elapsed().min(Duration::from_secs(1)));
+                pause_after(started);
             }
         }
     }
@@ -245,7 +253,8 @@ impl<'a> Compaction<'a, '_> {
 
     fn check_space(&mut self) -> io::Result<()> {
         let before = std::mem::replace(&mut self.bytes, self.new.size());
-        if self.bytes > self.options.max_bytes {
+        let excess = self.bytes.saturating_sub(self.options.max_bytes);
+        if excess > 0 && excess > self.old.size().saturating_sub(self.old_bytes) {
             let text = "the copy is larger than the original";
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, text));
         }

@@ -11,6 +11,8 @@
 //! - [`folders`]: the folders of the databases, and which of them are current;
 //! - [`usage`]: decides when a shard is compacted;
 //! - [`compaction`]: copies the rows of a shard into a new database;
+//! - [`deletions`]: moves only the deletions of a shard to its cold files;
+//! - [`upkeep`]: chooses and runs the next of these steps;
 //! - [`cold_space`]: runs the merges of the cold files;
 //! - [`space`]: keeps the disk from filling up;
 //! - [`legacy`]: the shared database of format 3 and older, until the node has split it.
@@ -19,6 +21,7 @@ mod blobs;
 mod cold_space;
 mod compaction;
 mod database;
+mod deletions;
 pub(crate) mod folders;
 mod legacy;
 mod snapshot_space;
@@ -27,6 +30,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod upkeep;
 mod usage;
 
 use std::collections::BTreeSet;

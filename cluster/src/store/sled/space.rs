@@ -1,27 +1,24 @@
-//! Keeps the disk from filling up: chooses the shards to compact, sizes the reserve, and lets writes wait.
+//! Keeps the disk from filling up: measures the shards, sizes the reserve, and lets writes wait.
 
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::SledEngine;
 use super::cold_space::Merged;
-use super::compaction::CopyOptions;
 use super::database::Sharing;
-use super::folders::{Folders, shard_count, shard_of};
-use super::usage::{SizeHistory, Usage};
+use super::folders::{shard_count, shard_of};
+use super::usage::{EMPTY_BYTES, SizeHistory, Usage, copy_bytes};
+use crate::store::backoff::Backoff;
 use crate::store::cold::ColdGroup;
 use crate::store::reserve::Disk;
 use crate::store::space::{
     DiskSpace, RowTotals, SnapshotSpace as _, StoreSizes, Urgency, WriteSlot,
 };
 
-/// Pause after a failed copy of a shard.
-const FAILURE_PAUSE: Duration = Duration::from_secs(30);
 /// A follower measures its disk after this many bytes of log entries.
 const ENTRIES_PER_CHECK: u64 = 256 << 10;
 /// sled keeps its page table in memory. It needs about 350 bytes for a page, and a page has eight keys after its split.
@@ -40,8 +37,8 @@ pub(super) struct SpaceState {
     spare_floor: AtomicU64,
     /// Each running write holds a reference.
     writes: Mutex<Arc<()>>,
-    /// For each shard: the time when a copy has failed.
-    failures: Mutex<Vec<Option<Instant>>>,
+    /// The failed copies of each shard.
+    pub(super) backoffs: Mutex<Vec<Backoff>>,
 }
 
 impl SpaceState {
@@ -54,16 +51,12 @@ impl SpaceState {
             unreserved: AtomicU64::new(0),
             spare_floor: AtomicU64::new(u64::MAX),
             writes: Mutex::default(),
-            failures: Mutex::new(vec![None; shard_count(groups)]),
+            backoffs: Mutex::new(vec![Backoff::default(); shard_count(groups)]),
         }
     }
 
-    pub(super) fn note_failure(&self, shard: usize) {
-        self.failures.lock()[shard] = Some(Instant::now());
-    }
-
-    pub(super) fn has_just_failed(&self, shard: usize) -> bool {
-        self.failures.lock()[shard].is_some_and(|it| it.elapsed() < FAILURE_PAUSE)
+    pub(super) fn is_waiting(&self, shard: usize) -> bool {
+        self.backoffs.lock()[shard].is_waiting()
     }
 }
 
@@ -84,7 +77,7 @@ pub(super) fn lack_of_space(needed: u64, available: u64) -> Option<String> {
 }
 
 impl SledEngine {
-    fn usages(&self) -> Vec<(usize, Usage)> {
+    pub(super) fn usages(&self) -> Vec<(usize, Usage)> {
         (0..self.shards.len()).filter_map(|it| Some((it, self.usage(it)?))).collect()
     }
 
@@ -102,7 +95,7 @@ impl SledEngine {
     }
 
     /// Bytes that a copy may use.
-    fn available_bytes(&self, disk: Disk) -> u64 {
+    pub(super) fn available_bytes(&self, disk: Disk) -> u64 {
         (disk.free + self.reserve.bytes()).saturating_sub(disk.margin() / 2)
     }
 
@@ -116,67 +109,13 @@ impl SledEngine {
         self.writable_bytes(disk) < disk.margin()
     }
 
-    /// Returns the shard whose compaction frees the most space, among those that fit on the disk.
-    fn best_shard(&self, urgency: Urgency, disk: Disk) -> Option<usize> {
-        let mut usages = self.usages();
-        let available = self.available_bytes(disk);
-        usages.retain(|(_, it)| it.is_worthwhile(urgency) && it.needed_bytes() <= available);
-        usages.retain(|(shard, _)| !self.space.has_just_failed(*shard));
-        usages.into_iter().max_by_key(|(_, usage)| usage.gain()).map(|(shard, _)| shard)
-    }
-
-    /// Compacts the shard that frees the most space. Returns false if none is worthwhile.
-    fn compact_database(&self, urgency: Urgency, disk: Disk) -> io::Result<bool> {
-        let Some(shard) = self.best_shard(urgency, disk) else { return Ok(false) };
-        let is_slow = matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late();
-        self.compact_own(&mut self.folders.lock(), shard, is_slow).map(|()| true)
-    }
-
-    /// Compacts a shard with its own database.
-    fn compact_own(&self, folders: &mut Folders, shard: usize, is_slow: bool) -> io::Result<()> {
-        let Some(before) = self.usage(shard) else { return Ok(()) };
-        let max_bytes = before.needed_bytes().max(before.file_bytes);
-        let (started, reserved) = (Instant::now(), self.reserve.bytes());
-        let compacted =
-            self.compact_shard(folders, shard, CopyOptions { max_bytes, is_slow, dropped: None })?;
-        // The space that the copy took from the reserve is free again, but on a full disk the reserve does not grow.
-        self.reserve.count_as_borrowed(reserved, self.reserve.bytes());
-        let Some(after) = self.usage(shard) else { return Ok(()) };
-        // The copy may contain the space of rows that were deleted meanwhile.
-        let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
-        match compacted.as_ref().is_err_and(|it| it.kind() != io::ErrorKind::FileTooLarge) {
-            true => self.space.note_failure(shard),
-            false => self.space.rows.lock().1[shard] = Usage { rows, ..after }.new_history(),
-        }
-        match compacted {
-            // A busy node moves rows every few seconds.
-            Ok(()) if before.move_bytes.is_some() => tracing::debug!(
-                shard,
-                before_bytes = before.file_bytes,
-                after_bytes = after.file_bytes,
-                took = ?started.elapsed(),
-                "moved rows to cold files"
-            ),
-            Ok(()) => tracing::info!(
-                shard,
-                before_bytes = before.file_bytes,
-                after_bytes = after.file_bytes,
-                row_bytes = after.rows.bytes,
-                took = ?started.elapsed(),
-                "compacted the database"
-            ),
-            Err(reason) => tracing::info!(shard, %reason, "stopped the compaction of the database"),
-        }
-        Ok(())
-    }
-
     /// Whether a write must wait although no other write runs.
     pub(super) fn must_wait(&self, disk: Disk) -> bool {
         if self.is_stopping.load(Ordering::Acquire) || !self.is_full(disk) {
             return false;
         }
         self.folders.is_locked()
-            || self.best_shard(Urgency::Full, disk).is_some()
+            || self.best_step(Urgency::Full, disk).is_some()
             || self.can_merge_free_space()
     }
 
@@ -235,8 +174,13 @@ impl DiskSpace for SledEngine {
         let (groups, histories) = &mut *self.space.rows.lock();
         groups[group as usize] = rows;
         let shard = shard_of(group);
-        let peak_bytes = &mut histories[shard].peak_bytes;
-        *peak_bytes = rows_of(shard, groups).bytes.max(*peak_bytes);
+        histories[shard].note_size(rows_of(shard, groups).bytes);
+    }
+
+    fn add_staying_rows(&self, group: u32, rows: RowTotals) {
+        let Some(usage) = self.usage(shard_of(group)) else { return };
+        let kept = &mut self.space.rows.lock().1[shard_of(group)].compacted_bytes;
+        *kept = (*kept + copy_bytes(rows) - EMPTY_BYTES).min(usage.file_bytes);
     }
 
     fn sizes(&self) -> StoreSizes {
@@ -248,6 +192,7 @@ impl DiskSpace for SledEngine {
         StoreSizes {
             database_bytes: own + cold_bytes,
             cold_bytes,
+            dead_bytes: cold().map(|it| it.dead_bytes()).sum(),
             row_bytes: rows.bytes,
             reserve_bytes: self.reserve.bytes(),
             memory_bytes: hot.keys * MEMORY_PER_KEY
@@ -304,31 +249,22 @@ impl DiskSpace for SledEngine {
     fn compact(&self, urgency: Urgency) -> io::Result<bool> {
         let Ok(disk) = self.reserve.disk() else { return Ok(false) };
         let urgency = if self.is_full(disk) { Urgency::Full } else { urgency };
-        match self.merge_cold_files(urgency) {
-            Merged::TooLittle => Ok(true),
-            merged => Ok(self.compact_database(urgency, disk)? || merged == Merged::Step),
-        }
+        self.merge_and_compact(urgency, disk)
     }
 
     fn compact_if_full(&self) -> io::Result<bool> {
         let disk = self.reserve.disk().ok().filter(|it| self.is_full(*it));
         let Some((disk, mut folders)) = disk.zip(self.folders.try_lock()) else { return Ok(false) };
-        let Some(shard) = self.best_shard(Urgency::Full, disk) else {
+        let Some((shard, step)) = self.best_step(Urgency::Full, disk) else {
             return Ok(self.merge_cold_files(Urgency::Full) != Merged::Nothing);
         };
-        self.compact_own(&mut folders, shard, false).map(|()| true)
+        self.run_step(&mut folders, shard, step, false).map(|()| true)
     }
 
-    fn compact_all(&self) -> io::Result<()> {
-        let mut usages = self.usages();
-        // Each compaction makes room for the next one.
-        usages.sort_by_key(|(_, usage)| usage.needed_bytes());
-        let mut folders = self.folders.lock();
-        usages
-            .into_iter()
-            .try_for_each(|(shard, _)| self.compact_own(&mut folders, shard, true))?;
-        drop(folders);
-        self.merge_all_cold_files()
+    fn compact_all(&self) -> io::Result<io::Result<()>> {
+        let compacted = self.compact_all_shards()?;
+        let merged = self.merge_all_cold_files()?;
+        Ok(compacted.and(merged))
     }
 
     fn obstacle(&self) -> Option<String> {

@@ -177,7 +177,7 @@ fn log_entries_get_at_most_half_of_the_reserve_after_compactions() {
     let engine = engine_with_few_live_rows(dir.path());
     engine.reserve.resize(16 << 20, &|_| 0, 0).unwrap();
     engine.reserve.lend(8 << 20).unwrap();
-    engine.compact_all().unwrap();
+    engine.compact_all().unwrap().unwrap();
 
     let freed = (16 << 20) - engine.reserve.bytes();
     assert!(freed > 8 << 20, "the copies took nothing from the reserve");

@@ -29,13 +29,47 @@ pub(super) struct Usage {
 pub(super) struct SizeHistory {
     /// Largest size of the rows.
     pub(super) peak_bytes: u64,
+    /// The same since the deletions have last reached the cold files.
+    pub(super) cold_peak_bytes: u64,
     /// Bytes that looked unused after the last compaction. Another compaction would not free them.
     pub(super) remaining_bytes: u64,
-    /// Size of the database after the last compaction.
+    /// Size of the database after the last move, or the estimate of the start for this size.
     pub(super) compacted_bytes: u64,
 }
 
+impl SizeHistory {
+    pub(super) fn note_size(&mut self, row_bytes: u64) {
+        self.peak_bytes = self.peak_bytes.max(row_bytes);
+        self.cold_peak_bytes = self.cold_peak_bytes.max(row_bytes);
+    }
+}
+
+/// A way to free the space of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// See [`compaction`](super::compaction).
+    Copy,
+    /// See [`deletions`](super::deletions).
+    Deletions,
+}
+
 impl Usage {
+    /// Returns the step that is worthwhile now, if a copy may use this much disk space.
+    pub(super) fn next_step(&self, urgency: Urgency, available: u64) -> Option<Step> {
+        let can_copy = self.is_worthwhile(urgency) && self.needed_bytes() <= available;
+        let Some(move_bytes) = self.move_bytes else { return can_copy.then_some(Step::Copy) };
+        let deleted = self.history.cold_peak_bytes.saturating_sub(self.rows.bytes);
+        let tolerated = match urgency {
+            Urgency::Busy => move_bytes,
+            _ => move_bytes.min(EMPTY_BYTES / 2),
+        };
+        let is_copy_cheap = self.history.compacted_bytes <= move_bytes;
+        match deleted > tolerated && !(can_copy && is_copy_cheap) {
+            true => Some(Step::Deletions),
+            false => can_copy.then_some(Step::Copy),
+        }
+    }
+
     /// Disk space that a compaction needs. It ends if the copy becomes larger than the original.
     pub(super) fn needed_bytes(&self) -> u64 {
         copy_bytes(self.rows).min(self.file_bytes + EMPTY_BYTES)
@@ -47,7 +81,7 @@ impl Usage {
     }
 
     /// Whether the gain justifies the work of a copy.
-    pub(super) fn is_worthwhile(&self, urgency: Urgency) -> bool {
+    fn is_worthwhile(&self, urgency: Urgency) -> bool {
         // The work grows with the rows that a compaction copies.
         let copied = self.move_bytes.map_or(self.rows.bytes, |_| self.history.compacted_bytes);
         let is_move_due = self.move_bytes.is_some_and(|bytes| self.gain() > bytes + copied);
@@ -73,8 +107,10 @@ impl Usage {
         let remaining_bytes = self.file_bytes.saturating_sub(copy_bytes(self.rows));
         SizeHistory {
             peak_bytes: self.rows.bytes,
+            cold_peak_bytes: self.rows.bytes,
             remaining_bytes,
-            compacted_bytes: self.file_bytes,
+            // If no row was allowed to move, the size says nothing about those that must stay.
+            compacted_bytes: self.move_bytes.map_or(0, |_| self.file_bytes),
         }
     }
 
@@ -107,8 +143,8 @@ mod tests {
     fn with_cold_rows(file: u64, compacted: u64, deleted: u64) -> Usage {
         let rows = RowTotals { keys: 0, bytes: 9000 << 20 };
         let peak_bytes = rows.bytes + (deleted << 20);
-        let history =
-            SizeHistory { peak_bytes, remaining_bytes: 0, compacted_bytes: compacted << 20 };
+        let mut history = SizeHistory { compacted_bytes: compacted << 20, ..Default::default() };
+        history.note_size(peak_bytes);
         Usage { file_bytes: file << 20, rows, history, move_bytes: Some(32 << 20) }
     }
 
@@ -120,6 +156,16 @@ mod tests {
         assert_eq!([moves(34, 1, 0), moves(35, 1, 0)], [false, true]);
         assert_eq!([moves(232, 100, 0), moves(233, 100, 0)], [false, true]);
         assert!(moves(2, 1, 34), "small tombstones can stand for large rows");
+    }
+
+    #[test]
+    fn deletions_move_alone_if_the_copy_is_large_or_does_not_fit() {
+        use Step::{Copy, Deletions};
+        let step = |file, compacted, deleted, available: u64| {
+            with_cold_rows(file, compacted, deleted).next_step(Urgency::Busy, available << 20)
+        };
+        assert_eq!([step(9, 1, 40, 99), step(9, 1, 40, 5)], [Some(Copy), Some(Deletions)]);
+        assert_eq!([step(500, 500, 32, 999), step(500, 500, 33, 999)], [None, Some(Deletions)]);
     }
 
     #[test]

@@ -26,6 +26,8 @@ struct Found {
     sum: RowSum,
     /// Size of the cold rows that the database hides.
     hidden_bytes: u64,
+    /// The entries of the database that no move would take.
+    staying: RowTotals,
     applied: Option<Vec<u8>>,
     noted_surplus: Surplus,
     /// The chunks in the database, and those that its rows use.
@@ -102,6 +104,7 @@ pub(super) fn verify(
         // A move begins when the rows have become smaller. This must include a purge just before the start.
         let (keys, bytes) = (found.sum.checksum.keys, found.sum.bytes + found.hidden_bytes);
         disk_space.set_rows(group, RowTotals { keys, bytes });
+        disk_space.add_staying_rows(group, found.staying);
     }
     rows.report_totals(engine);
     Ok(rows)
@@ -114,6 +117,7 @@ fn read_database(
     progress: &CheckProgress,
 ) -> io::Result<Found> {
     let mut found = Found { sum: cold_rows.live(), ..Found::default() };
+    let cold = engine.cold(space);
     engine.scan_hot(space, &mut |key, value| {
         if let Some(hidden) = cold_rows.get(key)? {
             found.sum.remove(key, &hidden);
@@ -125,6 +129,10 @@ fn read_database(
         match key {
             keys::APPLIED => found.applied = Some(value.to_vec()),
             _ => found.sum.add(key, value),
+        }
+        if !cold.is_some_and(|it| it.will_move(key)) {
+            found.staying.keys += 1;
+            found.staying.bytes += (key.len() + value.len()) as u64;
         }
         progress.add_checked_key();
         match key.first() {

@@ -33,8 +33,10 @@ fn run(seed: u64) {
         let Replica { engine, rows, expected, .. } = &mut replica;
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                if action < 8 {
+                if action < 7 {
                     engine.move_rows(1).unwrap();
+                } else if action < 10 {
+                    engine.move_deletions_of(1).unwrap();
                 }
                 for _ in 0..steps {
                     engine.cold(SPACE).unwrap().merge_step(urgency, &|_| Ok(()));
@@ -54,7 +56,7 @@ fn run(seed: u64) {
                 dump = None;
             }
         }
-        assert_eq!((replica.cold().damage(), *replica.cold().failed.lock()), (None, None));
+        replica.cold().merge_result().unwrap();
         if action == 0 {
             dump = None;
             replica = replica.restart(if random.u8(0..4) == 0 { OFF } else { ON });

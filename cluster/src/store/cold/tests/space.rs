@@ -115,3 +115,68 @@ fn a_purge_just_before_a_restart_still_returns_its_space() {
     while replica.engine.compact(Urgency::Idle).unwrap() {}
     assert_eq!(replica.file_bytes(), 0);
 }
+
+fn database_folders(replica: &Replica) -> Vec<PathBuf> {
+    let folders = fs::read_dir(replica.folder.path().join("sled")).unwrap();
+    let mut paths: Vec<_> = folders.map(|folder| folder.unwrap().path()).collect();
+    paths.sort();
+    paths
+}
+
+#[test]
+fn a_purge_beside_a_backlog_returns_its_space_without_a_copy() {
+    let mut replica = Replica::new();
+    replica.put('d', 0..100, 100_000);
+    replica.put('c', 0..300, 1000);
+    replica.engine.compact_all().unwrap().unwrap();
+    let folders = database_folders(&replica);
+    replica.delete('c', 0..300);
+    while replica.engine.compact(Urgency::Idle).unwrap() {}
+    assert_eq!((replica.file_bytes(), database_folders(&replica)), (0, folders));
+    replica.restart(ON).assert_rows();
+}
+
+#[test]
+fn a_start_compacts_only_if_rows_can_move() {
+    let options = ColdOptions { move_bytes: 32 << 20, ..ON };
+    let mut replica = Replica::with(options);
+    replica.put('d', 0..8000, 1000);
+    replica.move_rows();
+    let mut replica = replica.restart(options);
+    assert!(!replica.engine.compact(Urgency::Idle).unwrap());
+    replica.put('c', 0..8000, 1000);
+    let replica = replica.restart(options);
+    while replica.engine.compact(Urgency::Idle).unwrap() {}
+    assert_eq!(replica.hot_keys('c'), 0);
+}
+
+#[test]
+fn merges_that_are_behind_get_more_than_one_step_for_each_move() {
+    let mut replica = Replica::new();
+    replica.put('c', 0..3000, 100);
+    replica.move_rows();
+    replica.write((0..3000).filter(|it| it % 4 > 0).map(|it| (key('c', it), None)).collect());
+    replica.move_rows();
+    replica.put('e', 0..100, 1000);
+    assert!(replica.engine.compact(Urgency::Busy).unwrap());
+    // The last run receives the result of the merge. A step adds one file to it.
+    assert!(replica.cold().rows().runs.last().unwrap().files.len() > 1);
+}
+
+#[test]
+fn a_requested_compaction_fails_as_long_as_a_merge_fails() {
+    let mut replica = Replica::new();
+    replica.put('c', 0..300, 100);
+    replica.move_rows();
+    replica.delete('c', 7..8);
+    replica.move_rows();
+    let last = super::super::group::id_of(replica.files().last().unwrap()).unwrap();
+    let next_file = replica.cold().folder.join((last + 1).to_string());
+    fs::create_dir(next_file).unwrap();
+    let error = replica.engine.compact_all().unwrap().unwrap_err();
+    assert!(error.to_string().starts_with("partition 1 cannot merge its cold files: "), "{error}");
+    assert!(replica.engine.sizes().dead_bytes > 0);
+
+    replica.engine.compact_all().unwrap().unwrap();
+    assert_eq!(replica.engine.sizes().dead_bytes, 0);
+}

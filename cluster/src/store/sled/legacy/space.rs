@@ -97,9 +97,13 @@ impl DiskSpace for SharedEngine {
         self.split_or_freeze(disk, is_short || self.engine.is_full(disk))
     }
 
-    fn compact_all(&self) -> io::Result<()> {
-        self.engine.compact_all()?;
-        self.split(true).map(drop)
+    fn compact_all(&self) -> io::Result<io::Result<()>> {
+        let compacted = self.engine.compact_all()?;
+        self.split(true)?;
+        Ok(match self.has_shared_database() {
+            true => Err(io::Error::other("it has not converted its database yet: see its log")),
+            false => compacted,
+        })
     }
 
     fn obstacle(&self) -> Option<String> {
@@ -130,6 +134,10 @@ impl DiskSpace for SharedEngine {
 
     fn set_rows(&self, group: u32, rows: RowTotals) {
         self.engine.set_rows(group, rows);
+    }
+
+    fn add_staying_rows(&self, group: u32, rows: RowTotals) {
+        self.engine.add_staying_rows(group, rows);
     }
 
     fn disk_bytes(&self) -> Option<u64> {

@@ -57,7 +57,7 @@ impl SharedEngine {
     /// Returns true if it has split the database.
     pub(super) fn split_or_freeze(&self, disk: Disk, is_short: bool) -> io::Result<bool> {
         let mut shards = 0..self.engine.shards.len();
-        if shards.any(|it| self.engine.space.has_just_failed(it)) || self.obstacle().is_some() {
+        if shards.any(|it| self.engine.space.is_waiting(it)) || self.obstacle().is_some() {
             *self.split.smallest.lock() = None;
             // An older version would not find the changes of a frozen table.
             if is_short && self.split.is_allowed.load(Ordering::Acquire) {
@@ -85,7 +85,7 @@ impl SharedEngine {
             let options = CopyOptions { max_bytes: u64::MAX, is_slow, dropped: None };
             if let Err(reason) = self.engine.compact_shard(&mut folders, shard, options)? {
                 tracing::warn!(%reason, "stopped the split of the database; the node will try again");
-                self.engine.space.note_failure(shard);
+                self.engine.space.backoffs.lock()[shard].note_failure(&reason);
                 return Ok(false);
             }
         }

@@ -25,7 +25,7 @@ fn shared_database_is_split_only_when_that_is_allowed() {
     let dir = folder_of_format_3();
     let engine = with_few_live_rows(dir.path(), open);
     assert!(!engine.compact(Urgency::Short).unwrap());
-    engine.compact_all().unwrap();
+    engine.compact_all().unwrap().unwrap_err();
     assert!(engine.obstacle().unwrap().contains("finish the upgrade"));
     assert!(!dir.path().join("sled/shard-1.1").exists());
 

@@ -1,0 +1,78 @@
+//! Members that are dead or have not started yet.
+
+use harness::server::previous_binary;
+use harness::wait::{until, until_time};
+
+use super::*;
+
+const WAITING: &str = "durahub_store_moves_waiting";
+
+fn has_cold_orders(cluster: &Cluster, id: u64) -> bool {
+    !files_with_input(&cluster.data(id), "order-0").is_empty()
+}
+
+fn wait_reasons(cluster: &Cluster) -> Vec<String> {
+    let output = cluster.run_command(1, &["status"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().filter_map(|line| line.strip_prefix("WAITING: ")).map(str::to_owned).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_replaces_a_dead_one_writes_its_first_snapshot_to_cold_files() {
+    let mut cluster = prepare_cluster().await;
+    cluster.start_members_balanced().await;
+    run_orders(&cluster.client(1)).await;
+    (1..=2).for_each(|id| compact(cluster.node(id), id));
+    cluster.kill9(3);
+    // Only its stored command set now tells node 1 the version of node 3.
+    cluster.terminate(1).await;
+    cluster.restart(1).await;
+
+    cluster.prepare_join(4).await;
+    // The orders are too few for a move of this size.
+    cluster.options_mut(4).use_cold_rows(32 << 20);
+    cluster.restart(4).await;
+    assert_succeeded(&cluster.run_command(1, &["remove-node", "3", "--yes"]));
+    cluster.wait_for_removal(1, 3).await;
+    assert!(has_cold_orders(&cluster, 4));
+    assert_node_has_orders(&cluster, 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_that_has_compacted_moves_its_rows_when_the_last_member_answers() {
+    let mut cluster = prepare_cluster().await;
+    cluster.start_nodes(1..=2).await;
+    run_orders(&cluster.client(1)).await;
+    compact(cluster.node(1), 1);
+    assert!(!has_cold_orders(&cluster, 1));
+    assert_eq!(cluster.node(1).metric(WAITING).await, 1.0);
+    let [reason] = wait_reasons(&cluster).try_into().unwrap();
+    assert!(
+        reason.starts_with("cold rows") && reason.contains("node 3, whose version"),
+        "{reason}"
+    );
+
+    cluster.restart(3).await;
+    until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, 1)).await;
+    assert_eq!((wait_reasons(&cluster), cluster.node(1).metric(WAITING).await), (Vec::new(), 0.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run it with: tests/run-with-tools previous_version"]
+async fn setting_takes_effect_while_a_member_of_the_previous_version_is_dead() {
+    let mut cluster =
+        Cluster::prepare(ClusterOptions { partitions: 1, ..Default::default() }).await;
+    cluster.options_mut(3).program = Some(previous_binary());
+    cluster.start_members_balanced().await;
+    run_orders(&cluster.client(1)).await;
+    until("node 1 knows all versions", async || format_of(&cluster.data(1)) == 7).await;
+    let [reason] = wait_reasons(&cluster).try_into().unwrap();
+    assert!(reason.starts_with("the features") && reason.ends_with("upgrade it."), "{reason}");
+
+    cluster.terminate(1).await;
+    cluster.kill9(3);
+    cluster.options_mut(1).use_cold_rows(MOVE_BYTES);
+    cluster.restart(1).await;
+    until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, 1)).await;
+    assert_eq!(format_of(&cluster.data(1)), 8, "node 3 may return, and the others be rolled back");
+}
