@@ -241,7 +241,8 @@ impl PartitionReader<'_> {
     /// If this node has no up-to-date replica and the leader cannot be reached.
     pub(crate) async fn read_inline<Q: Query>(&self, query: Q) -> Result<Q::Answer, Error> {
         if self.is_here
-            && let Some(answer) = self.partition.try_read_stale(|rows| query.run(&EngineView(rows)))
+            && let Some(answer) =
+                self.partition.try_search_stale(|rows| query.run(&EngineView(rows)))
         {
             return Ok(answer);
         }
@@ -258,7 +259,7 @@ impl PartitionReader<'_> {
         }
         let partition = self.partition.clone();
         let reading = run_blocking(move || {
-            let answer = partition.try_read_stale(|rows| query.run(&EngineView(rows)));
+            let answer = partition.try_search_stale(|rows| query.run(&EngineView(rows)));
             answer.ok_or(query)
         });
         match reading.await {

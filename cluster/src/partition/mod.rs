@@ -397,6 +397,13 @@ impl<M: 'static> Partition<M> {
         self.readable_replica()?.rows.read_if_intact(f)
     }
 
+    /// Like [`Partition::try_read_stale`], for a read that can pass many deleted rows. The group applies commands meanwhile, so `f`
+    /// may be called again. It must have no side effects, because only its last call sees all rows.
+    #[doc(hidden)]
+    pub fn try_search_stale<T>(&self, f: impl Fn(&dyn Rows) -> T) -> Option<T> {
+        self.readable_replica()?.rows.read_in_attempts(f)
+    }
+
     /// Like [`Partition::try_read_stale`], for a caller that takes `None` for missing rows. A damaged file is a storage fault.
     #[doc(hidden)]
     pub fn read_stale_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {

@@ -294,7 +294,7 @@ impl<M: 'static> Partition<M> {
         self.confirm_leadership().await?;
         let partition = self.clone();
         let answer = spawn_blocking(move || {
-            partition.try_read_stale(|rows| partition.inner.context.machine.answer(rows, &query))
+            partition.try_search_stale(|rows| partition.inner.context.machine.answer(rows, &query))
         });
         let answer = answer.await.map_err(Error::unavailable)?;
         let answer = answer.ok_or_else(|| match self.cold_damage() {

@@ -140,7 +140,7 @@ impl Expiry<'_> {
     async fn delete(&mut self, ids: Vec<String>, idle_since: i64) -> Result<Vec<String>, Error> {
         let (hub, partition) = (self.hub, self.partition);
         let (idle, mut needed) =
-            read_local(partition, move |view| idle_and_needed(view, hub, ids, idle_since)).await?;
+            read_local(partition, move |view| idle_and_needed(view, hub, &ids, idle_since)).await?;
         let proposals = idle.chunks(STEP).map(|ids| {
             let command = ExpireEntities { hub, instances: ids.to_vec(), idle_since };
             partition.propose_if_admitted(Command::ExpireEntities(command).into_bytes(), Deletion)
@@ -163,14 +163,14 @@ impl Expiry<'_> {
 fn idle_and_needed(
     view: &dyn View,
     hub: HubId,
-    ids: Vec<String>,
+    ids: &[String],
     since: i64,
 ) -> (Vec<String>, Vec<String>) {
     let (mut idle, mut needed) = (Vec::new(), Vec::new());
     for id in ids {
-        match read::idleness(view, &InstanceKey::new(hub, &id), since) {
-            Idleness::Idle => idle.push(id),
-            Idleness::Needed => needed.push(id),
+        match read::idleness(view, &InstanceKey::new(hub, id), since) {
+            Idleness::Idle => idle.push(id.clone()),
+            Idleness::Needed => needed.push(id.clone()),
             Idleness::NoOldState => {}
         }
     }

@@ -316,12 +316,12 @@ impl RetentionTask {
 /// Fails if any replica has a damaged cold file. Sooner or later, a purge would need that file, and end its node.
 async fn read_local<T: Send + 'static>(
     partition: &Partition,
-    read: impl FnOnce(&dyn View) -> T + Send + 'static,
+    read: impl Fn(&dyn View) -> T + Send + 'static,
 ) -> Result<T, Error> {
     let partition = partition.clone();
     let reading = run_blocking(move || match partition.has_damaged_replica() {
         true => None,
-        false => partition.try_read_stale(|rows| read(&EngineView(rows))),
+        false => partition.try_search_stale(|rows| read(&EngineView(rows))),
     });
     match reading.await {
         Some(found) => found.ok_or_else(|| Error::Unavailable("the rows cannot be read".into())),

@@ -84,6 +84,12 @@ impl ColdOptions {
     fn file_bytes(self) -> u64 {
         self.move_bytes / 2
     }
+
+    /// Bytes of deleted rows after which a reader lets writers pass. By default, these are at least 256 rows, which is enough for
+    /// the next scan to [jump over them](dead_ranges).
+    pub(crate) fn scan_bytes(self) -> u64 {
+        self.move_bytes / 32
+    }
 }
 
 /// The cold rows of all groups of a node.

@@ -13,7 +13,8 @@
 //! Each batch also contains the new checksum of all stored keys. At the start of a replica, [`StateRows::verify`] reads
 //! all rows and compares them with this checksum.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use super::progress::CheckProgress;
 use super::read_cache::ReadCache;
 use super::stored::StoredRows;
 use super::verify::verify;
-use super::view::BufferedRows;
+use super::view::{BufferedRows, ScanBudget};
 use crate::machine::{Changes, NO_ROWS, Rows};
 use crate::store::cold::ColdGroup;
 use crate::store::space::{begin_write, begin_write_blocking};
@@ -131,7 +132,9 @@ impl StateRows {
     /// because a waiting writer would cause a deadlock. If the replica was removed, `f` gets no rows.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> T {
         match &*self.buffer.read() {
-            Some(buffer) => f(&BufferedRows { rows: self, buffer, has_met_damage: None }),
+            Some(buffer) => {
+                f(&BufferedRows { rows: self, buffer, has_met_damage: None, budget: None })
+            }
             None => f(NO_ROWS),
         }
     }
@@ -139,19 +142,46 @@ impl StateRows {
     /// Like [`StateRows::read`], but returns `None` if the replica was removed, or while it installs a snapshot. Readers
     /// that waited for the installation could block all threads of the runtime.
     pub(crate) fn read_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
-        self.read_unless_replacing(None, f)
+        self.read_unless_replacing(None, None, f)
     }
 
     /// Like [`StateRows::read_if_present`], but also returns `None` if `f` needs a damaged cold file. That is no fault, because
     /// the replica can still serve all other rows.
     pub(crate) fn read_if_intact<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
+        self.attempt_read(None, f)
+    }
+
+    /// Like [`StateRows::read_if_intact`], but writers do not wait while `f` reads past many deleted rows.
+    ///
+    /// Say that a list begins with a million purged instances. The scan gives up after some of them, the result of `f` is dropped,
+    /// and writers get their turn. The next attempt jumps over the rows that were passed. So only one call of `f` counts, and
+    /// it sees the rows of one moment.
+    pub(crate) fn read_in_attempts<T>(&self, f: impl Fn(&dyn Rows) -> T) -> Option<T> {
+        let usual_bytes = self.engine.cold_tier().map_or(u64::MAX, |it| it.options().scan_bytes());
+        let (mut bytes, mut reached) = (usual_bytes, BTreeSet::new());
+        loop {
+            let budget = ScanBudget { bytes, spent_at: OnceCell::new() };
+            let result = self.attempt_read(Some(&budget), &f)?;
+            let Some(key) = budget.spent_at.into_inner() else { return Some(result) };
+            // A concurrent write can make the engine forget the passed rows. The read must end nevertheless.
+            bytes = if reached.insert(key) { usual_bytes } else { bytes.saturating_mul(2) };
+        }
+    }
+
+    fn attempt_read<T>(
+        &self,
+        budget: Option<&ScanBudget>,
+        f: impl FnOnce(&dyn Rows) -> T,
+    ) -> Option<T> {
         let has_met_damage = Cell::new(false);
-        self.read_unless_replacing(Some(&has_met_damage), f).filter(|_| !has_met_damage.get())
+        let result = self.read_unless_replacing(Some(&has_met_damage), budget, f);
+        result.filter(|_| !has_met_damage.get())
     }
 
     fn read_unless_replacing<T>(
         &self,
         has_met_damage: Option<&Cell<bool>>,
+        budget: Option<&ScanBudget>,
         f: impl FnOnce(&dyn Rows) -> T,
     ) -> Option<T> {
         while !self.is_replacing.load(Ordering::Acquire) {
@@ -160,6 +190,7 @@ impl StateRows {
                     rows: self,
                     buffer: buffer.as_ref()?,
                     has_met_damage,
+                    budget,
                 }));
             }
         }

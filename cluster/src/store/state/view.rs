@@ -1,6 +1,6 @@
 //! The rows that a reader sees: the stored ones, merged with the buffered changes.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::ops::ControlFlow;
 
@@ -10,13 +10,23 @@ use super::overlay::scan_under;
 use super::packing::{INLINE_LIMIT, is_chunked};
 use super::rows::{StateRows, WriteBuffer};
 use crate::machine::Rows;
-use crate::store::{is_damaged, keys};
+use crate::store::{RowVisitor, is_damaged, keys};
 
 pub(super) struct BufferedRows<'a> {
     pub(super) rows: &'a StateRows,
     pub(super) buffer: &'a WriteBuffer,
     /// Is there if the reader can do without its result.
     pub(super) has_met_damage: Option<&'a Cell<bool>>,
+    /// Is there if the reader can begin again.
+    pub(super) budget: Option<&'a ScanBudget>,
+}
+
+/// Ends an attempt of [`StateRows::read_in_attempts`] that meets a long range of deleted cold rows.
+pub(super) struct ScanBudget {
+    /// Bytes that a scan may pass without a live row.
+    pub(super) bytes: u64,
+    /// The key at which a scan has given up. Later scans of this attempt read nothing.
+    pub(super) spent_at: OnceCell<Vec<u8>>,
 }
 
 impl BufferedRows<'_> {
@@ -57,7 +67,7 @@ impl BufferedRows<'_> {
         // The scan looks one row beyond `to`, because that row ends the empty range.
         let (mut first, start) = (None, keys::row(from));
         let limit = self.end_of_look_ahead(&start, to);
-        rows.engine.scan(rows.space, &start, &limit, &mut |key, stored| {
+        let scanned = self.scan_within_budget(start, &limit, &mut |key, stored| {
             let key = &key[1..];
             first.get_or_insert_with(|| key.to_vec());
             if key >= to {
@@ -70,10 +80,36 @@ impl BufferedRows<'_> {
             rows.visit_stored(key, stored, visit)
         })?;
         let end = first.as_deref().or_else(|| limit.strip_prefix(&[keys::ROW])).unwrap_or(&[0xff]);
-        if to <= end {
+        if scanned.is_continue() && to <= end {
             read_cache.lock().add_empty_range(from, end);
         }
         Ok(())
+    }
+
+    /// Scans stored keys. Breaks if the scan is incomplete.
+    fn scan_within_budget(
+        &self,
+        mut from: Vec<u8>,
+        to: &[u8],
+        visit: RowVisitor<'_>,
+    ) -> io::Result<ControlFlow<()>> {
+        let (engine, space) = (&self.rows.engine, self.rows.space);
+        let Some(budget) = self.budget else {
+            return engine.scan(space, &from, to, visit).map(ControlFlow::Continue);
+        };
+        while budget.spent_at.get().is_none() {
+            let mut has_row = false;
+            let rest = engine.scan_part(space, &from, to, budget.bytes, &mut |key, value| {
+                has_row = true;
+                visit(key, value)
+            })?;
+            match rest {
+                None => return Ok(ControlFlow::Continue(())),
+                Some(key) if has_row => from = key,
+                Some(key) => drop(budget.spent_at.set(key)),
+            }
+        }
+        Ok(ControlFlow::Break(()))
     }
 }
 

@@ -282,6 +282,29 @@ fn a_scan_jumps_over_dead_rows_that_an_earlier_scan_has_passed() {
     replica.assert_rows();
 }
 
+/// Writers wait during one attempt.
+#[test]
+fn a_search_passes_deleted_rows_in_several_attempts_and_finds_the_same_rows() {
+    for are_tombstones_cold in [false, true] {
+        let mut replica = Replica::with(ColdOptions { move_bytes: super::MOVE_BYTES, ..ON });
+        replica.put('c', 0..4000, 3000);
+        replica.move_rows();
+        replica.delete('c', 5..1990);
+        replica.delete('c', 2000..3990);
+        if are_tombstones_cold {
+            replica.move_rows();
+        }
+        let attempts = std::cell::Cell::new(0);
+        let search = |rows: &dyn Rows| {
+            attempts.set(attempts.get() + 1);
+            (scan(rows, &key('c', 5), &key('c', 1995)), scan(rows, &key('c', 1995), b"d"))
+        };
+        let found = replica.rows.read_in_attempts(search).unwrap();
+        assert!((5..20).contains(&attempts.get()), "{attempts:?} attempts for 12 MB");
+        assert!(found == search(&replica.expected));
+    }
+}
+
 /// Writers wait while a dump reads one piece.
 #[test]
 fn deleted_rows_and_chunks_count_towards_the_size_of_a_piece() {

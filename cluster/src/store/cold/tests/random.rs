@@ -20,7 +20,8 @@ fn compare_random_reads(rows: &StateRows, expected: &Model, random: &mut fastran
     let mut random_key = || key(random.char('b'..='f'), random.u32(0..1900));
     let (from, to, single) = (random_key(), random_key(), random_key());
     let read = |rows: &dyn Rows| (scan(rows, &from, &to), rows.get(&single));
-    assert!(rows.read(read) == read(expected), "{} to {}", from.escape_ascii(), to.escape_ascii());
+    let found = if random.bool() { rows.read(read) } else { rows.read_in_attempts(read).unwrap() };
+    assert!(found == read(expected), "{} to {}", from.escape_ascii(), to.escape_ascii());
 }
 
 fn run(seed: u64) {
