@@ -3,6 +3,7 @@
 //! - [`setting`]: turning it on and off, and the ways on which rows reach a new data folder;
 //! - [`members`]: members that are dead or have not started yet;
 //! - [`compaction`]: what `cluster compact` promises;
+//! - [`model`]: random changes and kills;
 //! - [`damage`]: a flipped bit that a start does not see.
 //!
 //! `.ci/run cold-rows` also runs other tests with the setting.
@@ -10,6 +11,7 @@
 mod compaction;
 mod damage;
 mod members;
+mod model;
 mod setting;
 
 use std::path::{Path, PathBuf};
@@ -40,6 +42,11 @@ fn single_node(partitions: u32) -> ServerOptions {
     let args = vec![format!("--partitions={partitions}")];
     let mut options = ServerOptions { args, ..Default::default() };
     options.use_cold_rows(MOVE_BYTES);
+    options
+}
+
+fn without_setting(mut options: ServerOptions) -> ServerOptions {
+    options.env.retain(|(name, _)| name != "DURAHUB_STORAGE_COLD_ROWS");
     options
 }
 

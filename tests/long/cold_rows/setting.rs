@@ -8,11 +8,6 @@ use super::*;
 
 const COLD_BYTES: &str = "durahub_store_cold_bytes";
 
-fn without_setting(mut options: ServerOptions) -> ServerOptions {
-    options.env.retain(|(name, _)| name != "DURAHUB_STORAGE_COLD_ROWS");
-    options
-}
-
 fn plain() -> ServerOptions {
     without_setting(single_node(2))
 }
