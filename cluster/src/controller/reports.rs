@@ -51,6 +51,14 @@ impl StoreReport {
     pub(crate) fn is_compacting(&self) -> bool {
         self.answered_requests < self.compaction_requests
     }
+
+    /// A restart forgets a request, and its sender must not take that for a success.
+    fn compaction_failure(&self) -> String {
+        match self.answered_requests {
+            0 => "it has restarted: repeat the command".to_owned(),
+            _ => self.failure.clone(),
+        }
+    }
 }
 
 /// Creates the report of this node about its replicas, and requests the reports of the other nodes.
@@ -137,8 +145,8 @@ impl ReportCollector {
             store_bytes: store.store_bytes,
             row_bytes: store.row_bytes,
             compacting: store.is_compacting(),
+            compaction_failure: store.compaction_failure(),
             compaction_obstacle: store.obstacle,
-            compaction_failure: store.failure,
             groups: self.groups.iter().filter_map(group_report).collect(),
             draining: self.is_draining.load(Ordering::Acquire),
             registering: !self.is_registered.load(Ordering::Acquire),

@@ -1,5 +1,7 @@
 //! What the success of `durahub cluster compact` promises.
 
+use harness::wait::until;
+
 use super::*;
 
 const PURGED: &str = "order-7";
@@ -35,6 +37,8 @@ async fn no_file_of_a_single_node_keeps_a_purged_payload() {
         let mut server = TestServer::start_with(options).await;
         run_orders(&server.client()).await;
         purge_and_compact(&server, 1).await;
+        // The last entries of an idle node are never archived.
+        compact(&server, 1);
         server.kill9();
         server.restart().await;
         assert!(server.client().get("order-8").await.is_some());
@@ -65,4 +69,39 @@ async fn command_fails_as_long_as_a_move_fails() {
 
     std::fs::remove_file(obstacle).unwrap();
     compact(&server, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_fails_on_a_node_that_may_have_missed_a_purge() {
+    let mut cluster = prepare_cluster().await;
+    cluster.start_members_balanced().await;
+    [2, 3].into_iter().for_each(|id| cluster.kill9(id));
+    let failed = cluster.run_command(1, &["compact", "1"]);
+    let error = String::from_utf8_lossy(&failed.stderr);
+    assert!(failed.status.code() == Some(4) && error.contains("has no leader"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_fails_if_the_node_restarts_between_two_looks() {
+    let mut cluster = prepare_cluster().await;
+    cluster.start_members_balanced().await;
+    let mut command = Command::new(harness::binary());
+    command.args(["cluster", "compact", "2", "--endpoint", &cluster.grpc(1)]);
+    let command = command.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    until("node 2 compacts", async || cluster.status(1).await.nodes[1].compacting).await;
+    let signal = |name: &str| {
+        assert!(
+            Command::new("kill")
+                .args([name, &command.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
+    };
+    signal("-STOP");
+    cluster.kill9(2);
+    cluster.restart(2).await;
+    until("node 2 answers", async || cluster.status(1).await.nodes[1].reachable).await;
+    signal("-CONT");
+    assert!(!command.wait_with_output().unwrap().status.success());
 }

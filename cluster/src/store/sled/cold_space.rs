@@ -113,6 +113,11 @@ impl SledEngine {
         groups.any(ColdGroup::is_in_use).then_some(self.cold.options().move_bytes)
     }
 
+    pub(super) fn has_cold_damage(&self, shard: usize) -> bool {
+        let mut groups = self.shards[shard].spaces.iter().filter_map(|it| self.cold.group(*it));
+        groups.any(|group| group.damage().is_some())
+    }
+
     /// A lower estimate for the rows of each group that are in the database. Some of the cold rows may be deleted already.
     pub(super) fn hot_rows(&self) -> Vec<RowTotals> {
         let mut groups = self.space.rows.lock().0.clone();

@@ -85,13 +85,12 @@ impl SledEngine {
     pub(super) fn usage(&self, shard: usize) -> Option<Usage> {
         let file_bytes = self.shards[shard].file_bytes_if(Sharing::OneShard)?;
         let move_bytes = self.move_bytes_of(shard);
-        let (groups, histories) = &*self.space.rows.lock();
-        Some(Usage {
-            file_bytes,
-            rows: rows_of(shard, groups),
-            history: histories[shard],
-            move_bytes,
-        })
+        let (rows, history) = {
+            let (groups, histories) = &*self.space.rows.lock();
+            (rows_of(shard, groups), histories[shard])
+        };
+        let has_healed = history.was_damaged && !self.has_cold_damage(shard);
+        Some(Usage { file_bytes, rows, history, move_bytes, has_healed })
     }
 
     /// Bytes that a copy may use.

@@ -96,6 +96,7 @@ impl SledEngine {
         is_slow: bool,
     ) -> io::Result<io::Result<()>> {
         let Some(before) = self.usage(shard) else { return Ok(Ok(())) };
+        let was_damaged = self.has_cold_damage(shard);
         let max_bytes = before.needed_bytes().max(before.file_bytes).saturating_add(growth_bytes);
         let (started, options) =
             (Instant::now(), CopyOptions { max_bytes, is_slow, dropped: None });
@@ -104,6 +105,7 @@ impl SledEngine {
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
         let mut history = Usage { rows, move_bytes: before.move_bytes, ..after }.new_history();
+        history.was_damaged = was_damaged;
         match &compacted {
             // A busy node moves rows every few seconds.
             Ok(()) if before.move_bytes.is_some() => tracing::debug!(
@@ -134,12 +136,14 @@ impl SledEngine {
 
     fn free_deleted_cold_rows(&self, folders: &Folders, shard: usize, is_slow: bool) {
         let Some(before) = self.usage(shard) else { return };
+        let was_damaged = self.has_cold_damage(shard);
         match self.with_reserve(|| self.move_deletions(folders, shard, is_slow)) {
             Ok(dead_bytes) => {
                 let Some(after) = self.usage(shard) else { return };
                 let history = &mut self.space.rows.lock().1[shard];
                 history.peak_bytes = history.peak_bytes.saturating_sub(dead_bytes);
                 history.cold_peak_bytes = before.rows.bytes.max(after.rows.bytes);
+                history.was_damaged = was_damaged;
                 tracing::debug!(shard, dead_bytes, "moved deletions to cold files");
             }
             Err(error) => self.note_failure(shard, &error),

@@ -22,6 +22,8 @@ pub(super) struct Usage {
     pub(super) history: SizeHistory,
     /// For a shard with cold rows: the growth after which a busy node moves them.
     pub(super) move_bytes: Option<u64>,
+    /// Whether damage has kept the last step from moving anything, and is gone now.
+    pub(super) has_healed: bool,
 }
 
 /// The sizes that a shard has had since the start of the node or since its last compaction.
@@ -35,6 +37,8 @@ pub(super) struct SizeHistory {
     pub(super) remaining_bytes: u64,
     /// Size of the database after the last move, or the estimate of the start for this size.
     pub(super) compacted_bytes: u64,
+    /// Whether a cold file was damaged during the last step.
+    pub(super) was_damaged: bool,
 }
 
 impl SizeHistory {
@@ -56,7 +60,11 @@ pub(super) enum Step {
 impl Usage {
     /// Returns the step that is worthwhile now, if a copy may use this much disk space.
     pub(super) fn next_step(&self, urgency: Urgency, available: u64) -> Option<Step> {
-        let can_copy = self.is_worthwhile(urgency) && self.needed_bytes() <= available;
+        let fits = self.needed_bytes() <= available;
+        if self.has_healed {
+            return Some(if fits { Step::Copy } else { Step::Deletions });
+        }
+        let can_copy = fits && self.is_worthwhile(urgency);
         let Some(move_bytes) = self.move_bytes else { return can_copy.then_some(Step::Copy) };
         let deleted = self.history.cold_peak_bytes.saturating_sub(self.rows.bytes);
         let tolerated = match urgency {
@@ -111,6 +119,7 @@ impl Usage {
             remaining_bytes,
             // If no row was allowed to move, the size says nothing about those that must stay.
             compacted_bytes: self.move_bytes.map_or(0, |_| self.file_bytes),
+            was_damaged: false,
         }
     }
 
@@ -132,7 +141,7 @@ mod tests {
     fn compacted_at(file: u64, rows: u64, peak: u64) -> Vec<Urgency> {
         let history = SizeHistory { peak_bytes: peak << 20, ..SizeHistory::default() };
         let rows = RowTotals { keys: 0, bytes: rows << 20 };
-        let usage = Usage { file_bytes: file << 20, rows, history, move_bytes: None };
+        let usage = Usage { file_bytes: file << 20, rows, history, ..Usage::default() };
         let all = [Urgency::Busy, Urgency::Idle, Urgency::Short, Urgency::Full];
         let after = Usage { history: usage.new_history(), ..usage };
         assert!(!all.iter().any(|it| after.is_worthwhile(*it)), "a compaction must not repeat");
@@ -145,7 +154,13 @@ mod tests {
         let peak_bytes = rows.bytes + (deleted << 20);
         let mut history = SizeHistory { compacted_bytes: compacted << 20, ..Default::default() };
         history.note_size(peak_bytes);
-        Usage { file_bytes: file << 20, rows, history, move_bytes: Some(32 << 20) }
+        Usage {
+            file_bytes: file << 20,
+            rows,
+            history,
+            move_bytes: Some(32 << 20),
+            has_healed: false,
+        }
     }
 
     #[test]

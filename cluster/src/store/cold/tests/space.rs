@@ -180,3 +180,18 @@ fn a_requested_compaction_fails_as_long_as_a_merge_fails() {
     replica.engine.compact_all().unwrap().unwrap();
     assert_eq!(replica.engine.sizes().dead_bytes, 0);
 }
+
+#[test]
+fn a_purge_during_passing_damage_returns_its_space_afterwards() {
+    let mut replica = Replica::new();
+    replica.put('c', 0..300, 1000);
+    replica.move_rows();
+    replica.cold().report_damage("one wrong read");
+    replica.delete('c', 0..300);
+    while replica.engine.compact(Urgency::Idle).unwrap() {}
+    assert!(replica.file_bytes() > 0);
+
+    *replica.cold().damage.lock() = None;
+    while replica.engine.compact(Urgency::Idle).unwrap() {}
+    assert_eq!(replica.file_bytes(), 0);
+}
