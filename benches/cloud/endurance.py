@@ -51,11 +51,11 @@ def run_orders(cluster: Cluster, rate: float, done: threading.Event) -> bool:
 
 def start_probe(number: int) -> None:
     """After the first time, the partition's log decides that the instance exists."""
-    body = json.dumps({"name": "Probe", "instanceId": f"probe-{number % PROBES}"}).encode()
-    url = f"http://{address('http', 1)}/api/v1/hubs/busy/orchestrations"
+    body = json.dumps({"name": "Probe", "inputValue": number}).encode()
+    url = f"http://{address('http', 1)}/api/v1/hubs/busy/orchestrations/probe-{number % PROBES}"
     while True:
         try:
-            HTTP.open(urllib.request.Request(url, body, {"content-type": "application/json"})).close()
+            HTTP.open(urllib.request.Request(url, body, {"content-type": "application/json"}, method="PUT")).close()
             return
         except urllib.error.HTTPError as error:
             if error.code == 409:

@@ -99,6 +99,17 @@ def orders(stack: ExitStack, program: str) -> str:
     return f"p99 {report['latency_ms']['p99']:.0f} ms, {report[RATE]:.0f} per second"
 
 
+def slow_syncs(stack: ExitStack, program: str) -> str:
+    """Few partitions make the compactions or moves large and frequent."""
+    cluster = Cluster(stack, program, nodes=3, partitions=2)
+    for node in cluster.nodes:
+        cluster.set_sync_time(node, 100)
+    terms = cluster.terms()
+    report = report_of(cluster.bench(in_flight=200, load="orders"), after_seconds=120)
+    copies = sum(int(folder.suffix[1:]) - 1 for folder in cluster.folder.glob("data*/sled/shard-*"))
+    return f"{cluster.terms() - terms} elections during {copies} compactions or moves; {report[RATE]:.0f} per second"
+
+
 def backup_flags(location: str, interval: str) -> list[str]:
     return [f"--backup-to={location}", f"--backup-continuous={interval}"]
 
@@ -150,6 +161,7 @@ CELLS: dict[str, Callable[[ExitStack, str], str]] = {
     "nodes-7": partial(cost, nodes=7, partitions=14),
     "zones": partial(cost, nodes=3, round_trip_ms=2),
     "orders": orders,
+    "slow-syncs": slow_syncs,
     "archive": partial(archive, interval="10s"),
     "no-archive": partial(archive, interval="off"),
     "cuts": partial(cuts, interval="10s"),

@@ -58,6 +58,7 @@ class Cluster:
         self.program = program
         self.nodes = range(1, nodes + 1)
         self.round_trip_ms = round_trip_ms
+        self.partitions = partitions
         if any(map(is_ready, self.nodes)):
             raise RuntimeError("the nodes of another run still use the ports; stop them")
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -65,16 +66,25 @@ class Cluster:
         subprocess.run([*compiler, "-o", self.folder / "disk.so", SOURCES / "disk.c", "-lm"], check=True)
         if round_trip_ms:
             self.start_links()
-        self.processes = {node: self.start_node(node, partitions) for node in self.nodes}
-        deadline = time.monotonic() + START_SECONDS
-        while not all(map(is_ready, self.nodes)):
-            if time.monotonic() > deadline:
-                raise RuntimeError((self.folder / "log1").read_text())
-            time.sleep(0.1)
+        self.processes = {node: self.start_node(node) for node in self.nodes}
+        for node in self.nodes:
+            self.wait_until_ready(node)
         # The controller moves leaders until they are balanced.
         terms = 0
         while nodes > 1 and terms != (terms := self.terms()):
             time.sleep(6)
+
+    def wait_until_ready(self, node: int) -> None:
+        deadline = time.monotonic() + START_SECONDS
+        while not is_ready(node):
+            if time.monotonic() > deadline:
+                raise RuntimeError((self.folder / f"log{node}").read_text())
+            time.sleep(0.1)
+
+    def add_process(self, node: int) -> None:
+        """Starts a node again, or lets a further one join."""
+        self.processes[node] = self.start_node(node)
+        self.wait_until_ready(node)
 
     def spawn(self, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
         process = self.stack.enter_context(subprocess.Popen(command, **options))
@@ -87,11 +97,13 @@ class Cluster:
         ports = [f"{FIRST_PORTS['link'] + node}:{FIRST_PORTS['peer'] + node}" for node in self.nodes]
         self.spawn([f"{self.folder}/link", f"{self.folder}/delays", *ports])
 
-    def start_node(self, node: int, partitions: int) -> subprocess.Popen[bytes]:
-        command = [self.program, "serve", f"--data-dir={self.folder}/data{node}", f"--partitions={partitions}"]
+    def start_node(self, node: int) -> subprocess.Popen[bytes]:
+        command = [self.program, "serve", f"--data-dir={self.folder}/data{node}", f"--partitions={self.partitions}"]
         command += [f"--{kind}-addr={address(kind, node)}" for kind in ("grpc", "http", "peer")]
         command += ["--task-hubs=default,busy", *self.flags]
-        if len(self.nodes) > 1:
+        if node not in self.nodes:
+            command.append(f"--join={address('peer', 1)}")
+        elif len(self.nodes) > 1:
             kind = "link" if self.round_trip_ms else "peer"
             members = ",".join(f"{member}={address(kind, member)}" for member in self.nodes)
             command += [f"--node-id={node}", f"--initial-cluster={members}", f"--advertise-peer={address(kind, node)}"]
@@ -101,7 +113,7 @@ class Cluster:
             "DISK_MODEL": f"{self.folder}/disk{node}",
             "SOURCE_ADDRESS": f"127.0.1.{node}",
         }
-        with (self.folder / f"log{node}").open("w") as log:
+        with (self.folder / f"log{node}").open("a") as log:
             return self.spawn(command, stdout=log, stderr=log, env=os.environ | variables)
 
     def set_sync_time(self, node: int, milliseconds: float) -> None:
@@ -112,9 +124,11 @@ class Cluster:
         delays = (self.round_trip_ms / 4 + milliseconds.get(node, 0) / 2 for node in self.nodes)
         replace_numbers(self.folder / "delays", delays)
 
+    def run(self, *words: str) -> bytes:
+        return subprocess.check_output([self.program, *words, f"--endpoint=http://{address('grpc', 1)}"])
+
     def status(self) -> Any:
-        command = [self.program, "cluster", "status", "--output=json", f"--endpoint=http://{address('grpc', 1)}"]
-        return json.loads(subprocess.check_output(command))
+        return json.loads(self.run("cluster", "status", "--output=json"))
 
     def terms(self) -> int:
         return sum(partition["term"] for partition in self.status()["partitions"])
