@@ -277,7 +277,7 @@ impl ReportCollector {
     }
 
     /// Determines the newest command set that all nodes know.
-    fn update_common_command_set(&self, metadata: &Metadata) {
+    pub(crate) fn update_common_command_set(&self, metadata: &Metadata) {
         let (others, is_complete) = self.other_members(metadata);
         let common = self.command_sets.update_common(&others, is_complete);
         self.groups[0].inner.context.common_command_set.store(common, Ordering::Relaxed);

@@ -298,6 +298,8 @@ impl Node {
         };
         if must_lead {
             node.wait_until_leading().await?;
+            // A single node has no confirmed set, and its first turns must not get the rules of the previous release.
+            reports.update_common_command_set(&metadata.read_stale_or_initial());
         }
         if options.transport.has_peers() {
             let record = NodeRecord {

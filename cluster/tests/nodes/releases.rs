@@ -175,3 +175,16 @@ async fn stopped_cluster_skips_a_release_and_refuses_a_member_that_returns_with_
     third.wait_for("later").await;
     tokio::join!(first.stop(), second.stop(), third.stop());
 }
+
+/// With one thread, no background task runs between the start and the check.
+#[tokio::test]
+async fn single_node_uses_its_own_commands_as_soon_as_it_has_started() {
+    let folder = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let mut config = config(Storage::Folder(folder.path().to_owned()), 1);
+        config.options.transport = Arc::new(GrpcTransport::new(Arc::new(Unencrypted)));
+        let node = Node::start(config, Arc::new(Release::<3>)).await.unwrap();
+        assert!(node.group(GroupId(1)).all_nodes_know(3));
+        node.stop().await;
+    }
+}

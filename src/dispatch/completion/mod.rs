@@ -194,8 +194,9 @@ impl CompletionHandler {
             // A task hub that this node does not know yet is a new one.
             keeps_activities = record.as_ref().is_none_or(runs_unawaited_activities);
             let is_known = self.of(hub, &turn.instance).supports(Feature::KeptGenerations);
-            kept_generations =
-                record.filter(|_| is_known).as_ref().map(hub_settings::kept_generations);
+            // A restored cluster may not know its versions yet. But it has accepted the setting, so all nodes know it.
+            let count = record.as_ref().map(hub_settings::kept_generations);
+            kept_generations = count.filter(|count| is_known || *count > 0);
         } else if response.session_milliseconds > 0 && response.num_events_processed.is_none() {
             // The leader changes only turns that end a generation, so this one is committed as the worker has run it.
             guard.session = Some(Box::new(KeptTurn {
