@@ -1,8 +1,8 @@
-//! Random changes of instances, while nodes are killed during their moves and merges. A map says what is right.
+//! Changes instances at random, and kills nodes during their moves and merges. The test keeps the expected instances in a map.
 //!
-//! Each start chooses anew whether its node has the setting. After each round, the test compares lists, searches and histories
-//! with the map, and at the end also the restores of a backup. `DURAHUB_MODEL_SEED` fixes the changes, and `DURAHUB_MODEL_ROUNDS` is
-//! their amount.
+//! At each restart, the test turns `storage.cold_rows` on or off at random. After each round, it compares lists, searches and
+//! histories with the map. At the end, it restores a backup and compares again. `DURAHUB_MODEL_SEED` repeats the changes of an
+//! earlier run, and `DURAHUB_MODEL_ROUNDS` sets the number of rounds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -221,6 +221,7 @@ async fn kill_and_restart(cluster: &mut Cluster, id: u64, random: &mut Rng) -> b
     let databases = cluster.data(id).join("sled");
     let is_moving =
         || databases.read_dir().unwrap().any(|it| it.unwrap().path().join("unfinished").exists());
+    // These pauses only vary the moment of the kill.
     tokio::time::sleep(Duration::from_millis(random.u64(..500))).await;
     for _ in (0..1000).take_while(|_| !is_moving()) {
         tokio::time::sleep(Duration::from_millis(1)).await;
