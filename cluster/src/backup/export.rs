@@ -106,6 +106,8 @@ async fn begin(partition: &Partition, request: ExportRequest) -> Result<ExportRe
         let is_open = || state.exports.0.lock().contains_key(&id);
         while is_open() && timeout(LEASE, export.requested.notified()).await.is_ok() {}
         state.exports.0.lock().remove(&id);
+        // The end of a dump waits for a running flush, and deletes a file. On a thread of the runtime, it would delay heartbeats.
+        spawn_blocking(move || drop(export));
     });
     Ok(ExportResponse { position: Some(position), ..Default::default() })
 }

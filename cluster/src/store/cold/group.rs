@@ -94,6 +94,11 @@ impl ColdGroup {
         self.shared.moves(key)
     }
 
+    /// Like [`ColdGroup::moves`], for the key that the state machine has given to a row.
+    pub(crate) fn moves_row(&self, key: &[u8]) -> bool {
+        key.first().is_some_and(|table| self.shared.moved_tables().contains(table))
+    }
+
     /// Like [`ColdGroup::moves`], but already before all nodes know the format.
     pub(crate) fn will_move(&self, key: &[u8]) -> bool {
         table_of(key).is_some_and(|table| self.shared.options.tables.contains(&table))

@@ -45,6 +45,9 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// The buffered changes are written to the engine after this number of writes. This limits the work after a restart if
 /// the same few rows change often.
 const BUFFER_WRITES: usize = 1024;
+/// The buffered changes are written to the engine when they delete this number of rows that may be in cold files. For the checksum,
+/// the flush reads each of them, which can take a millisecond on a cloud disk, and the group applies no command meanwhile.
+const BUFFER_COLD_DELETIONS: usize = 384;
 
 /// Code that must not wait for an installation waits this long for the lock of the buffer.
 const LOCK_WAIT: Duration = Duration::from_millis(10);
@@ -78,6 +81,7 @@ pub(super) struct WriteBuffer {
     /// Size of all changes, in bytes. If a row is written twice, both values count.
     bytes: usize,
     writes: usize,
+    cold_deletions: usize,
     pub(super) read_cache: Mutex<ReadCache>,
 }
 
@@ -90,6 +94,7 @@ impl WriteBuffer {
         self.changes.len() >= BUFFER_ROWS
             || self.bytes >= BUFFER_BYTES
             || self.writes >= BUFFER_WRITES
+            || self.cold_deletions >= BUFFER_COLD_DELETIONS
     }
 }
 
@@ -223,8 +228,16 @@ impl StateRows {
     pub(crate) fn write(&self, changes: Changes, applied: Vec<u8>) {
         // After the removal of a replica, one of its tasks may still apply commands. Their changes are ignored.
         let Some(buffer) = &mut *self.buffer.write() else { return };
+        let cold = self.engine.cold(self.space);
         for (key, value) in changes {
             buffer.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            // A row that was written a moment ago is not cold.
+            if value.is_none()
+                && cold.is_some_and(|it| it.moves_row(&key))
+                && !buffer.changes.contains_key(&key)
+            {
+                buffer.cold_deletions += 1;
+            }
             match value.is_some() || buffer.may_be_stored(&key) {
                 true => buffer.changes.insert(key, value),
                 false => buffer.changes.remove(&key),

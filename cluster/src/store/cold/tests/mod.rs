@@ -362,3 +362,25 @@ fn reads_continue_while_a_merge_writes() {
     };
     assert!(replica.cold().merge_step(Urgency::Busy, &read));
 }
+
+/// The flush reads each deleted row, and commands wait meanwhile.
+#[test]
+fn a_purge_of_cold_rows_fills_the_buffer_sooner_than_other_deletions() {
+    let is_full_after_deletions = |options, table, is_buffered| {
+        let mut replica = Replica::with(options);
+        replica.put(table, 0..500, 10);
+        let change_all = |value: Option<Bytes>| {
+            let changes = (0..500).map(|it| (key(table, it), value.clone())).collect();
+            replica.rows.write(changes, b"applied".to_vec());
+        };
+        if is_buffered {
+            change_all(Some(Bytes::new()));
+        }
+        change_all(None);
+        replica.rows.is_buffer_full()
+    };
+    assert!(is_full_after_deletions(ON, 'c', false));
+    assert!(!is_full_after_deletions(ON, 'c', true), "the rows were written a moment ago");
+    assert!(!is_full_after_deletions(ON, 'd', false), "this table stays in the database");
+    assert!(!is_full_after_deletions(OFF, 'c', false));
+}
