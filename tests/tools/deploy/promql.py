@@ -175,8 +175,20 @@ def alert_fires_for_one_activity_that_keeps_failing():
     for number, hub, values in [(0, "shop", "0+60x29 0x150"), (1, "shop", "0x29 1800+60x60 0x90"), (0, "mail", "3000x180"), (1, "mail", "3000x180")]:
         labels = f'{{namespace="work", job="engine", instance="engine-{number}", hub="{hub}"}}'
         series.append({"series": f"durahub_longest_retry_seconds{labels}", "values": values})
-    firing = {59: [], 62: [("DurahubActivityKeepsFailing", "engine")], 92: []}
+    firing = {59: [], 62: [("DurahubActivityKeepsFailing", "engine")], 97: []}
     alerts.expect(rules, [alerts.node("engine", 0), alerts.node("engine", 1), series], firing)
+
+
+def alerts_for_long_retries_and_compensations_outlast_a_new_leader():
+    """After half an hour, no node leads the partition for two minutes."""
+    rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
+    series = []
+    for metric in ["durahub_longest_retry_seconds", "durahub_longest_undoing_seconds"]:
+        for number, values in [(0, "4000x29 0x150"), (1, "0x31 4000x28 0x120")]:
+            labels = f'{{namespace="work", job="engine", instance="engine-{number}", hub="shop"}}'
+            series.append({"series": f"{metric}{labels}", "values": values})
+    both = [("DurahubActivityKeepsFailing", "engine"), ("DurahubUndoingSlow", "engine")]
+    alerts.expect(rules, [alerts.node("engine", 0), alerts.node("engine", 1), series], {29: both, 31: both, 40: both, 70: []})
 
 
 def alert_fires_for_a_gap_of_a_schedule_and_outlasts_a_new_leader():
@@ -222,6 +234,7 @@ alert_for_damaged_rows_outlasts_their_repair()
 alert_fires_for_moves_that_keep_failing_or_wait()
 alert_fires_for_an_outage_and_not_for_retries()
 alert_fires_for_one_activity_that_keeps_failing()
+alerts_for_long_retries_and_compensations_outlast_a_new_leader()
 alert_fires_for_a_gap_of_a_schedule_and_outlasts_a_new_leader()
 alerts_fire_for_a_late_backup_and_for_its_gap()
 counts = rules(), board()

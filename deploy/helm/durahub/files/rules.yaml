@@ -220,14 +220,15 @@ groups:
         annotations:
           summary: "A handler of the task hub {{ $labels.hub }} has failed, so the steps of an instance may not be undone. A running parent of that instance waits for this compensation."
           runbook: "docs/alerts.md#durahubhandlerfailed"
+      # While the leader of a partition changes, no node reports the metrics of the next two alerts.
       - alert: DurahubUndoingSlow
-        expr: max by (namespace, job, hub) (durahub_longest_undoing_seconds) > 300
+        expr: max by (namespace, job, hub) (max_over_time(durahub_longest_undoing_seconds[5m])) > 300
         labels: {severity: warning}
         annotations:
           summary: "An instance of the task hub {{ $labels.hub }} has waited for its undoing for more than five minutes."
           runbook: "docs/alerts.md#durahubundoingslow"
       - alert: DurahubActivityKeepsFailing
-        expr: max by (namespace, job, hub) (durahub_longest_retry_seconds) > 3600
+        expr: max by (namespace, job, hub) (max_over_time(durahub_longest_retry_seconds[5m])) > 3600
         labels: {severity: warning}
         annotations:
           summary: "The server has retried an activity of the task hub {{ $labels.hub }} for more than an hour."
