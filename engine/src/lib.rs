@@ -76,6 +76,8 @@ mod decide;
 mod effect;
 mod event;
 mod evolve;
+#[doc(hidden)]
+pub mod functions;
 mod ledger;
 pub mod read;
 pub mod repair;

@@ -1,4 +1,5 @@
-//! Keeps the histories of running orchestrations in memory, because a worker needs the whole history for each turn.
+//! Keeps the histories of running orchestrations in memory, because a worker needs the history for each turn. The events
+//! lack the inputs that a turn omits, so clients never get them.
 //!
 //! The history of a generation only grows, and the cache receives only committed events. So a cached history is always
 //! the beginning of the stored one, also after a leader change.
@@ -10,16 +11,23 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use durahub_proto::wire;
 use parking_lot::Mutex;
+use prost::Message as _;
 
 use crate::collections::HashMap;
 use crate::dispatch::outgoing_item::{encode_events, encoded_events_len, split_events};
 use crate::engine::{InstanceKey, InstanceRecord, View, read};
+use crate::policy::past_inputs::omit_inputs;
 
 /// A shorter history is read from its rows.
 const MIN_BYTES: u64 = 8 << 10;
 /// New events join the last block of a history until it has this size. The block is copied for that.
 const BLOCK_BYTES: usize = 16 << 10;
+/// Rows are read in parts of this size, so that their inputs are never in memory together.
+const PART_BYTES: usize = 256 << 10;
+/// An unused history survives at most this many calls of [`HistoryCache::remove_unused`].
+const MAX_IDLE_ROUNDS: usize = 60;
 /// The encoded key of the field `HistoryChunk.events`: its number times 8, plus the wire type.
 const CHUNK_EVENT_KEY: u8 = 8 + 2;
 
@@ -45,8 +53,32 @@ struct CachedHistory {
     /// Number of events in the blocks.
     events: u32,
     bytes: usize,
-    /// Whether the history was used since the last call of [`HistoryCache::remove_unused`].
-    is_used: bool,
+    /// Size of the inputs that the stored events have in addition.
+    omitted_bytes: usize,
+    /// Number of calls of [`HistoryCache::remove_unused`] since the last use.
+    idle_rounds: usize,
+}
+
+/// The past events of a turn.
+#[derive(Default)]
+pub(super) struct PastEvents {
+    /// Results of [`encode_events`].
+    pub(super) blocks: Vec<Bytes>,
+    /// The events after those of the blocks.
+    pub(super) events: Vec<Bytes>,
+}
+
+impl PastEvents {
+    /// Their size in a message.
+    pub(super) fn encoded_len(&self) -> usize {
+        self.blocks.iter().map(Bytes::len).sum::<usize>() + encoded_events_len(&self.events)
+    }
+
+    pub(super) fn into_events(self) -> Vec<Bytes> {
+        let decode = |block| wire::OrchestratorRequest::decode(block).expect("a block is valid");
+        let cached = self.blocks.into_iter().flat_map(|block| decode(block).past_events);
+        cached.chain(self.events).collect()
+    }
 }
 
 impl HistoryCache {
@@ -55,24 +87,56 @@ impl HistoryCache {
         HistoryCache { capacity, is_in_use: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    /// Returns the history of an orchestration for a worker: the cached blocks, and the further events from `view`.
-    pub(crate) fn load(
+    /// Returns the history of an orchestration for a worker. What the cache lacks comes from `view`. Returns `None` as soon as
+    /// the events take more than `limit` bytes.
+    pub(super) fn load(
         &self,
         view: &dyn View,
         at: &InstanceKey,
         record: &InstanceRecord,
-    ) -> (Vec<Bytes>, Vec<Bytes>) {
-        let (generation, end) = (record.generation, record.history_events);
-        // A rewind hides events in the middle of the history.
-        if record.history_bytes < MIN_BYTES || !record.hidden.is_empty() {
-            let mut events = read::events(view, at, generation, end);
-            read::hide_events(&mut events, record);
-            return (Vec::new(), events);
+        limit: usize,
+    ) -> Option<PastEvents> {
+        let mut past = PastEvents::default();
+        if record.history_bytes < MIN_BYTES {
+            past.events = read::events(view, at, record.generation, record.history_events);
+            omit_inputs(&mut past.events);
+        } else {
+            past.blocks = self.load_blocks(view, at, record, limit)?;
         }
-        let (blocks, from) = self.blocks(at, generation, end).unwrap_or_default();
-        let rest = read::events_in(view, at, generation, from..end);
-        self.append(at, generation, from, &rest);
-        (blocks, rest)
+        // A rewind hides events in the middle of the history.
+        if !record.hidden.is_empty() {
+            past = PastEvents { blocks: Vec::new(), events: past.into_events() };
+            read::hide_events(&mut past.events, record);
+        }
+        (past.encoded_len() <= limit).then_some(past)
+    }
+
+    fn load_blocks(
+        &self,
+        view: &dyn View,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        limit: usize,
+    ) -> Option<Vec<Bytes>> {
+        let (generation, end) = (record.generation, record.history_events);
+        let (mut blocks, mut next) = self.blocks(at, generation, end).unwrap_or_default();
+        let mut bytes: usize = blocks.iter().map(Bytes::len).sum();
+        while bytes <= limit {
+            let part = (limit - bytes).min(PART_BYTES) as u32;
+            let mut events = read::first_events_in(view, at, generation, next..end, part);
+            if events.is_empty() {
+                return Some(blocks);
+            }
+            let omitted_bytes = omit_inputs(&mut events);
+            self.append(at, generation, next, &events, omitted_bytes);
+            next += events.len() as u32;
+            // The events share the memory of their rows, which still have the inputs.
+            let mut block = Vec::with_capacity(encoded_events_len(&events));
+            encode_events(&events, &mut block);
+            bytes += block.len();
+            blocks.push(block.into());
+        }
+        None
     }
 
     /// Returns the blocks of a history and the number of their events, unless that number is above `end`.
@@ -80,7 +144,7 @@ impl HistoryCache {
         let mut state = self.state.lock();
         let history = state.histories.get_mut(at);
         let history = history.filter(|it| it.generation == generation && it.events <= end)?;
-        history.is_used = true;
+        history.idle_rounds = 0;
         Some((history.blocks.iter().map(|(_, block)| block.clone()).collect(), history.events))
     }
 
@@ -118,7 +182,7 @@ impl HistoryCache {
     ) -> Option<Vec<(u32, Bytes)>> {
         let mut state = self.state.lock();
         let history = state.histories.get_mut(at).filter(|it| it.generation == generation)?;
-        history.is_used = true;
+        history.idle_rounds = 0;
         let start = history.blocks.partition_point(|(first, _)| *first <= index).checked_sub(1)?;
         let mut size = 0;
         let has_room = |(_, block): &&(u32, Bytes)| {
@@ -129,8 +193,16 @@ impl HistoryCache {
             .then(|| history.blocks[start..].iter().take_while(has_room).cloned().collect())
     }
 
-    /// Adds events that begin at the index `from`, if they continue the cached history and fit into the cache.
-    pub(crate) fn append(&self, at: &InstanceKey, generation: u64, from: u32, events: &[Bytes]) {
+    /// Adds events that begin at the index `from`, if they continue the cached history and fit into the cache. They must have
+    /// passed [`omit_inputs`], whose result is `omitted_bytes`.
+    pub(crate) fn append(
+        &self,
+        at: &InstanceKey,
+        generation: u64,
+        from: u32,
+        events: &[Bytes],
+        omitted_bytes: usize,
+    ) {
         let bytes = encoded_events_len(events);
         let state = &mut *self.state.lock();
         if state.histories.get(at).is_some_and(|it| it.generation < generation) {
@@ -143,7 +215,8 @@ impl HistoryCache {
         }
         let history = state.histories.entry(at.clone()).or_default();
         history.extend(events);
-        (history.generation, history.is_used) = (generation, true);
+        (history.generation, history.idle_rounds) = (generation, 0);
+        history.omitted_bytes += omitted_bytes;
         history.bytes += bytes;
         state.bytes += bytes;
         self.is_in_use.store(true, Ordering::Relaxed);
@@ -157,9 +230,15 @@ impl HistoryCache {
     }
 
     /// Removes the histories that were not used since the previous call.
+    ///
+    /// A history stays longer if it is much smaller than its rows. Otherwise an agent whose model takes a minute would read all its
+    /// inputs again for each turn.
     pub(crate) fn remove_unused(&self) {
         let state = &mut *self.state.lock();
-        state.histories.retain(|_, history| std::mem::take(&mut history.is_used));
+        state.histories.retain(|_, history| {
+            history.idle_rounds += 1;
+            history.idle_rounds <= MAX_IDLE_ROUNDS.min(1 + history.omitted_bytes / history.bytes)
+        });
         state.bytes = state.histories.values().map(|history| history.bytes).sum();
         self.is_in_use.store(state.bytes > 0, Ordering::Relaxed);
     }
@@ -194,9 +273,6 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use durahub_proto::wire;
-    use prost::Message as _;
-
     use super::*;
 
     /// Three events fill a block.
@@ -215,10 +291,10 @@ mod tests {
     fn only_the_beginning_of_the_newest_generation_is_cached() {
         let (cache, at) = (HistoryCache::new(1 << 20), InstanceKey::new(1, "a"));
         let all = |generation| cached(&cache, &at, generation);
-        cache.append(&at, 5, 1, &events(1..3));
+        cache.append(&at, 5, 1, &events(1..3), 0);
         assert_eq!(all(5), events(0..0), "the first event is missing");
         for (from, end) in [(0, 1), (1, 3), (2, 4), (4, 6), (3, 4), (4, 5)] {
-            cache.append(&at, 5, from.into(), &events(from..end));
+            cache.append(&at, 5, from.into(), &events(from..end), 0);
         }
         assert_eq!(all(5), events(0..5));
         assert_eq!(cache.blocks(&at, 5, 5).map(|(blocks, _)| blocks.len()), Some(2));
@@ -236,9 +312,9 @@ mod tests {
             assert_eq!(get(99, 1), events(from..5.min(from + 1)), "one event may be larger");
         }
 
-        cache.append(&at, 4, 5, &events(5..6));
+        cache.append(&at, 4, 5, &events(5..6), 0);
         assert_eq!((all(4), all(5)), (events(0..0), events(0..5)));
-        cache.append(&at, 6, 0, &events(7..8));
+        cache.append(&at, 6, 0, &events(7..8), 0);
         assert_eq!((all(5), all(6)), (events(0..0), events(7..8)));
     }
 
@@ -247,7 +323,7 @@ mod tests {
         let cache = HistoryCache::new(encoded_events_len(&events(0..20)));
         let key = |name| InstanceKey::new(1, name);
         let cached_after_append = |name| {
-            cache.append(&key(name), 1, 0, &events(0..10));
+            cache.append(&key(name), 1, 0, &events(0..10), 0);
             cached(&cache, &key(name), 1).len()
         };
         assert_eq!(["a", "b", "c"].map(cached_after_append), [10, 10, 0]);
@@ -257,5 +333,19 @@ mod tests {
         assert_eq!(["b", "d"].map(cached_after_append), [10, 0]);
         cache.remove_unused();
         assert_eq!(["d", "c", "b"].map(cached_after_append), [10, 0, 10]);
+    }
+
+    #[test]
+    fn an_unused_history_stays_longer_the_more_inputs_it_has_omitted() {
+        let cache = HistoryCache::new(1 << 20);
+        let rounds_until_removal = |times: usize| {
+            let (at, events) = (InstanceKey::new(1, "a"), events(0..1));
+            cache.append(&at, 1, 0, &events, times * encoded_events_len(&events));
+            (1..).find(|_| {
+                cache.remove_unused();
+                cache.state.lock().histories.is_empty()
+            })
+        };
+        assert_eq!([0, 5, 1000].map(rounds_until_removal), [Some(2), Some(7), Some(61)]);
     }
 }

@@ -33,6 +33,7 @@
 //! - [`queue`]: the items, leases and worker streams of one task hub;
 //! - [`hidden_tokens`], [`gathering`]: tokens for SDKs that return none; the wait of a turn for more results;
 //! - [`outgoing_item`], [`history_cache`]: the encoding of a work item; the encoded histories of running orchestrations;
+//! - [`history_size`]: what takes the space in a turn that is too large;
 //! - [`work_item`], [`leader_terms`]: the message for a worker; the term and the leader transfer of each partition;
 //! - [`registry`], [`work_queues`]: how to reach each worker stream; the queues of all task hubs;
 //! - [`reporting`], [`limits`]: metrics, spans and notices; the limits of task hubs for concurrent work and for rates;
@@ -54,6 +55,7 @@ pub(crate) mod dispatcher;
 mod gathering;
 mod hidden_tokens;
 pub(crate) mod history_cache;
+mod history_size;
 pub(crate) mod idle;
 mod interface;
 pub(crate) mod leader_terms;

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use durahub_cluster::Rows;
 use durahub_proto::wire;
 use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
 use crate::dispatch::gathering::Gathering;
-use crate::dispatch::history_cache::HistoryCache;
-use crate::dispatch::outgoing_item::OutgoingItem;
+use crate::dispatch::history_cache::{HistoryCache, PastEvents};
+use crate::dispatch::history_size::largest_part;
+use crate::dispatch::outgoing_item::{OutgoingItem, encoded_events_len};
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
 use crate::dispatch::queue::{KeptTurn, WorkKey};
 use crate::engine::command::{CompleteActivity, FailBatch, FailTurn, TaskId, WithdrawAttempt};
+use crate::engine::functions::{ACTIVITY_OF_HTTP_CHILD, HTTP_ACTIVITY, HTTP_CHILD};
 use crate::engine::state::entity_name;
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, InstanceRecord, read};
 use crate::partition::Partitions;
@@ -30,22 +31,27 @@ const BATCH_BYTES: usize = 1 << 20;
 const LARGER_MESSAGES: &str = "to allow larger messages, raise limits.worker_message_bytes and the gRPC option \
                                max_receive_message_length of all workers";
 
-/// Durable Functions runs `callHttp` as this activity, so each app has its name (R10.19).
-const HTTP_ACTIVITY: &str = "BuiltIn::HttpActivity";
-
 /// The activity of a cancelled orchestration stays in the queue, which knows whether it was sent. The dispatcher reads it
 /// again after this time.
 const CANCELLED_PAUSE: Duration = Duration::from_secs(60);
 
 /// What the leader does with a work item.
 pub(crate) enum ReadItem {
-    /// It sends this item, which lacks only its completion token.
-    Ready(LeasedWork, OutgoingItem),
+    /// It sends this item.
+    Ready(ReadyItem),
     /// It lets the item wait for this time.
     Postponed(Duration),
     TooLarge(TooLargeItem),
     /// It proposes this command instead, because the orchestration may no longer want the item.
     Withdrawn(Box<Command>),
+}
+
+/// A work item that lacks only its completion token.
+pub(crate) struct ReadyItem {
+    pub(crate) work: LeasedWork,
+    pub(crate) item: OutgoingItem,
+    /// If the item belongs to an HTTP call of Durable Functions: the name of the orchestrator that has made the call (R10.19).
+    pub(crate) http_caller: Option<String>,
 }
 
 /// A work item that does not fit into a message (R1.27).
@@ -100,92 +106,125 @@ pub(crate) fn read_work_item(
     }
 }
 
+/// The size of a history without its inputs is known only once it is loaded. So the turn first takes all new events that would fit
+/// without the history, and is read again in the rare case that it must take fewer.
 fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -> Option<ReadItem> {
-    let limit = options.limit;
-    let read_with = |history_bytes: Option<u64>| {
-        let bytes = limit.saturating_sub(TURN_OVERHEAD) as u64;
-        let budget = read::TurnBudget { bytes, history_bytes };
-        read::turn_without_history(view, &at, options.now, budget, options.turn)
+    let room = options.limit.saturating_sub(TURN_OVERHEAD);
+    let Ok((turn, record)) = read_new_events(view, &at, options, room)? else {
+        return too_large_turn(view, &at, options, false);
     };
-    // A repeated or speculative turn cannot take further results.
+    let session = options.session.filter(|it| it.is_last_of(&record));
+    if let Some(pause) = pause_of(&turn, &record, session, options) {
+        return Some(ReadItem::Postponed(pause));
+    }
+    if let Some(session) = session {
+        return Some(ready_turn(at, turn, &record, History::Kept(session)));
+    }
+    let threshold = options.stream_history_above.filter(|_| !options.prefers_whole_turns);
+    let history_limit = threshold.map_or(room, |it| it.min(room));
+    if let Some(past) = options.histories.load(view, &at, &record, history_limit) {
+        let rest = room - past.encoded_len();
+        if encoded_events_len(&turn.new_events) <= rest {
+            return Some(ready_turn(at, turn, &record, History::Included(past)));
+        }
+        if let Ok((shorter, _)) = read_new_events(view, &at, options, rest)? {
+            return Some(ready_turn(at, shorter, &record, History::Included(past)));
+        }
+    }
+    match options.stream_history_above {
+        Some(_) => Some(ready_turn(at, turn, &record, History::Streamed)),
+        None => too_large_turn(view, &at, options, true),
+    }
+}
+
+/// Reads a turn without its history, whose new events take at most `bytes` bytes.
+fn read_new_events(
+    view: &EngineView<'_>,
+    at: &InstanceKey,
+    options: ItemOptions<'_>,
+    bytes: usize,
+) -> Option<Result<(read::Turn, InstanceRecord), Box<read::TurnTooLarge>>> {
+    let budget = read::TurnBudget { bytes: bytes as u64, history_bytes: Some(0) };
+    read::turn_without_history(view, at, options.now, budget, options.turn)
+}
+
+/// Returns for how long a turn waits for further results. A repeated or speculative turn cannot take any.
+fn pause_of(
+    turn: &read::Turn,
+    record: &InstanceRecord,
+    session: Option<&KeptTurn>,
+    options: ItemOptions<'_>,
+) -> Option<Duration> {
     let gathering = matches!(options.turn, read::TurnEvents::Inbox).then(|| Gathering {
         waited: options.now.saturating_sub(options.since),
         history_limit: options.history_limit,
-        message_bytes: limit,
-    });
-    if let Some(session) = options.session
-        && let Ok((turn, record)) = read_with(Some(0))?
-        && session.is_last_of(&record)
-    {
-        if let Some(pause) = gathering.and_then(|it| it.pause_in_session(&turn, &record, session)) {
-            return Some(ReadItem::Postponed(pause));
-        }
-        return Some(ready_turn(
-            at,
-            turn,
-            PastEvents { previous_token: session.token.clone(), ..Default::default() },
-        ));
+        message_bytes: options.limit,
+    })?;
+    match session {
+        Some(session) => gathering.pause_in_session(turn, record, session),
+        None => gathering.pause(turn, record),
     }
-    let found = match options.stream_history_above {
-        Some(_) if options.prefers_whole_turns => match read_with(None)? {
-            Ok(whole) => Ok(whole),
-            Err(_) => read_with(Some(0))?,
-        },
-        above => read_with(above.map(|bytes| bytes as u64))?,
-    };
-    let (turn, record) = match found {
-        Ok(turn) => turn,
-        Err(too_large) => {
-            let reason = format!(
-                "the history of this orchestration takes {} bytes, more than the {limit} that a worker accepts; \
-                 split the work over several instances, or begin anew with continue-as-new; {LARGER_MESSAGES}",
-                too_large.bytes
-            );
-            let command = FailTurn { turn: too_large.id, reason: reason.clone() };
-            let command = Box::new(Command::FailTurn(command));
-            let fits_without_history = too_large.fits_without_history;
-            return Some(ReadItem::TooLarge(TooLargeItem {
-                command,
-                reason,
-                fits_without_history,
-            }));
-        }
-    };
-    if let Some(pause) = gathering.and_then(|it| it.pause(&turn, &record)) {
-        return Some(ReadItem::Postponed(pause));
-    }
-    let mut past = PastEvents::default();
-    if !turn.history_omitted {
-        (past.blocks, past.events) = options.histories.load(view, &at, &record);
-    }
-    Some(ready_turn(at, turn, past))
 }
 
-/// What a turn contains of its history.
-#[derive(Default)]
-struct PastEvents {
-    /// See [`OutgoingItem::blocks`].
-    blocks: Vec<Bytes>,
-    events: Vec<Bytes>,
-    /// Replaces the events, for a worker with a session (R10.18).
-    previous_token: String,
+/// Returns the failure of a turn whose history and first new event do not fit into a message.
+fn too_large_turn(
+    view: &EngineView<'_>,
+    at: &InstanceKey,
+    options: ItemOptions<'_>,
+    fits_without_history: bool,
+) -> Option<ReadItem> {
+    // The failure takes only that event from the inbox, so that the instance keeps the others for a repair.
+    let first_bytes = read_new_events(view, at, options, 0)?.err().map_or(0, |first| first.bytes);
+    let (turn, record) = read_new_events(view, at, options, first_bytes as usize)?.ok()?;
+    let past = options.histories.load(view, at, &record, usize::MAX)?;
+    let bytes = past.encoded_len() + encoded_events_len(&turn.new_events) + TURN_OVERHEAD;
+    let limit = options.limit;
+    let reason = format!(
+        "the history of this orchestration makes a message of {bytes} bytes, more than the {limit} that a worker accepts; {}; \
+         keep large values in a bucket and pass their keys, split the work over several instances, or begin anew with \
+         continue-as-new; {LARGER_MESSAGES}",
+        largest_part(past.into_events().iter().chain(&turn.new_events))
+    );
+    let command = Box::new(Command::FailTurn(FailTurn { turn: turn.id, reason: reason.clone() }));
+    Some(ReadItem::TooLarge(TooLargeItem { command, reason, fits_without_history }))
 }
 
-fn ready_turn(at: InstanceKey, turn: read::Turn, past: PastEvents) -> ReadItem {
+/// How a worker gets the history of a turn.
+enum History<'a> {
+    Included(PastEvents),
+    /// The worker requests it separately (R3.30).
+    Streamed,
+    /// The worker still has the state after this turn (R10.18).
+    Kept(&'a KeptTurn),
+}
+
+fn ready_turn(
+    at: InstanceKey,
+    turn: read::Turn,
+    record: &InstanceRecord,
+    history: History<'_>,
+) -> ReadItem {
+    let requires_history_streaming = !matches!(history, History::Included(_));
+    let (past, previous_token) = match history {
+        History::Included(past) => (past, String::new()),
+        History::Streamed => Default::default(),
+        History::Kept(session) => (PastEvents::default(), session.token.clone()),
+    };
     let request = Request::OrchestratorRequest(wire::OrchestratorRequest {
         instance_id: at.instance,
         execution_id: Some(turn.execution_id.into()),
         past_events: past.events,
-        previous_token: past.previous_token,
+        previous_token,
         new_events: turn.new_events,
-        requires_history_streaming: turn.history_omitted,
+        requires_history_streaming,
         orchestration_trace_context: turn.span,
         ..wire::OrchestratorRequest::for_worker()
     });
-    ReadItem::Ready(
-        LeasedWork::Turn(turn.id),
-        OutgoingItem { blocks: past.blocks, ..outgoing(request) },
-    )
+    ReadItem::Ready(ReadyItem {
+        work: LeasedWork::Turn(turn.id),
+        item: OutgoingItem { blocks: past.blocks, ..outgoing(request) },
+        http_caller: parent_of_http_child(&turn.name, record),
+    })
 }
 
 fn outgoing(request: Request) -> OutgoingItem {
@@ -206,6 +245,7 @@ fn read_activity(
     let ActionKey { at, generation, number } = item;
     let orchestration =
         options.has_orchestration_tags.then(|| read_caller(view, &at, generation)).flatten();
+    let http_caller = read_http_caller(view, &at, generation, &task.name);
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
     if is_unwanted {
         let command = Command::WithdrawAttempt(WithdrawAttempt { task: id });
@@ -241,7 +281,8 @@ fn read_activity(
         }));
     }
     let work = LeasedWork::Activity(LeasedActivity { task: id, task_id: request.task_id });
-    Some(ReadItem::Ready(work, outgoing(Request::ActivityRequest(request))))
+    let item = outgoing(Request::ActivityRequest(request));
+    Some(ReadItem::Ready(ReadyItem { work, item, http_caller }))
 }
 
 /// An activity can outlive its orchestration, and another orchestration can have its id by now.
@@ -249,15 +290,24 @@ fn read_caller(view: &EngineView<'_>, at: &InstanceKey, generation: u64) -> Opti
     read::head(view, at).filter(|it| it.first_generation.unwrap_or(it.generation) <= generation)
 }
 
-/// Returns the name of the orchestrator, if the item is an HTTP call of Durable Functions.
-pub(crate) fn read_http_caller(rows: &dyn Rows, item: &ReadItem) -> Option<String> {
-    let ReadItem::Ready(LeasedWork::Activity(activity), item) = item else { return None };
-    let Some(Request::ActivityRequest(request)) = &item.message.request else { return None };
-    if !request.name.eq_ignore_ascii_case(HTTP_ACTIVITY) {
+/// Returns [`ReadyItem::http_caller`] for an activity.
+fn read_http_caller(
+    view: &EngineView<'_>,
+    at: &InstanceKey,
+    generation: u64,
+    activity: &str,
+) -> Option<String> {
+    if ![HTTP_ACTIVITY, ACTIVITY_OF_HTTP_CHILD].iter().any(|it| it.eq_ignore_ascii_case(activity)) {
         return None;
     }
-    let at = InstanceKey::new(activity.task.hub, activity.task.instance.clone());
-    Some(read_caller(&EngineView(rows), &at, activity.task.generation)?.name)
+    let caller = read_caller(view, at, generation)?;
+    Some(parent_of_http_child(&caller.name, &caller).unwrap_or(caller.name))
+}
+
+/// Each app has the child that makes HTTP calls, so only the name of its parent tells the apps apart.
+fn parent_of_http_child(name: &str, record: &InstanceRecord) -> Option<String> {
+    let parent = record.parent.as_ref().filter(|_| name.eq_ignore_ascii_case(HTTP_CHILD))?;
+    parent.name.clone().map(String::from)
 }
 
 fn read_batch(
@@ -300,7 +350,8 @@ fn read_batch(
         entity_state: batch.state,
         operation_requests: batch.operations,
     });
-    Some(ReadItem::Ready(LeasedWork::Entity(batch.id), outgoing(request)))
+    let work = LeasedWork::Entity(batch.id);
+    Some(ReadItem::Ready(ReadyItem { work, item: outgoing(request), http_caller: None }))
 }
 
 /// Reads the name of a work item from its rows. The queues contain names only in lower case.

@@ -7,6 +7,7 @@ pub(crate) mod hub_settings;
 pub(crate) mod idle_entities;
 pub(crate) mod limit_options;
 pub(crate) mod message_sizes;
+pub(crate) mod past_inputs;
 pub(crate) mod retention;
 pub(crate) mod retries;
 

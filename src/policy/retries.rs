@@ -3,10 +3,12 @@
 use durahub_proto::own::{Limit, WorkKind};
 use durahub_proto::wire::TaskFailureDetails;
 
+use crate::engine::functions::ACTIVITY_OF_HTTP_CHILD;
 use crate::engine::state::{NamePattern, WorkLimits};
 
-/// .NET reports an unknown name with this type, and marks it as not retriable. But the next deploy may bring the name.
-const UNKNOWN_NAME: &str = "ActivityTaskNotFound";
+/// .NET and JavaScript report an unknown name with these types, and mark it as not retriable. But the next deploy may bring
+/// the name.
+const UNKNOWN_NAME: [&str; 2] = ["ActivityTaskNotFound", "ActivityNotRegisteredError"];
 
 /// Whether any activity of a task hub may be retried.
 pub(crate) fn has_rule(limits: &WorkLimits) -> bool {
@@ -15,7 +17,15 @@ pub(crate) fn has_rule(limits: &WorkLimits) -> bool {
 
 /// Returns for how long the activities with a name are retried, in nanoseconds.
 pub(crate) fn time_of(limits: &WorkLimits, name: &str) -> Option<i64> {
-    match limits.setting_of(&name.to_lowercase(), |it| it.retry_for_milliseconds)? {
+    let name = name.to_lowercase();
+    let settings = limits.limits.iter().map(|it| &it.settings);
+    let times = settings.filter_map(|it| Some((&it.name, it.retry_for_milliseconds?)));
+    let (pattern, time) = NamePattern::choose(times, &name)?;
+    // A timer of the app does not end the retries in a child, so a payment could go out after the order has given up.
+    if name == ACTIVITY_OF_HTTP_CHILD && !NamePattern(pattern).is_exact() {
+        return None;
+    }
+    match time {
         0 => None,
         Limit::FOREVER => Some(i64::MAX),
         milliseconds => Some(milliseconds.saturating_mul(1_000_000)),
@@ -28,7 +38,7 @@ pub(crate) fn retry_for(
     name: &str,
     failure: &TaskFailureDetails,
 ) -> Option<i64> {
-    let is_retriable = !failure.is_non_retriable || failure.error_type == UNKNOWN_NAME;
+    let is_retriable = !failure.is_non_retriable || UNKNOWN_NAME.contains(&&*failure.error_type);
     time_of(limits, name).filter(|_| is_retriable && !is_excepted(limits, name, failure))
 }
 
@@ -79,6 +89,15 @@ mod tests {
     }
 
     #[test]
+    fn only_its_exact_name_gives_retries_to_the_http_activity_of_a_child() {
+        let patterns = limits(&[("*", Some(2), &[]), ("builtin*", Some(3), &[])]);
+        assert_eq!(time_of(&patterns, "BuiltIn__HttpActivity"), None);
+        assert_eq!(time_of(&patterns, "BuiltIn::HttpActivity"), Some(3_000_000));
+        let exact = limits(&[("*", Some(2), &[]), ("builtin__httpactivity", Some(4), &[])]);
+        assert_eq!(time_of(&exact, "BuiltIn__HttpActivity"), Some(4_000_000));
+    }
+
+    #[test]
     fn an_entry_of_any_matching_limit_finds_types_messages_and_causes() {
         let limits = limits(&[("*", Some(2), &["Invalid"]), ("pay", None, &["Declined"])]);
         let cause = Some(Box::new(error("shop.CardDeclined", "")));
@@ -95,6 +114,7 @@ mod tests {
         let limits = limits(&[("*", Some(2), &[])]);
         let marked = |name| TaskFailureDetails { is_non_retriable: true, ..error(name, "") };
         assert!(retry_for(&limits, "pay", &marked("ActivityTaskNotFound")).is_some());
+        assert!(retry_for(&limits, "pay", &marked("ActivityNotRegisteredError")).is_some());
         assert_eq!(retry_for(&limits, "pay", &marked("CustomerNotRegistered")), None);
     }
 }

@@ -15,6 +15,23 @@ pub fn decode(events: &[Bytes]) -> Vec<HistoryEvent> {
     events.iter().map(decode).collect()
 }
 
+/// Returns an encoded event as a later turn has it: the start of an activity or a child has no input (R3.24).
+pub fn as_past_event(encoded: &Bytes) -> Bytes {
+    let mut event = HistoryEvent::decode(encoded.clone()).unwrap_or_default();
+    match &mut event.event_type {
+        Some(EventType::TaskScheduled(it)) => it.input = None,
+        Some(EventType::SubOrchestrationInstanceCreated(it)) => it.input = None,
+        _ => return encoded.clone(),
+    }
+    event.encode_to_vec().into()
+}
+
+/// Returns a stored history as a turn has it.
+pub fn as_past_events(stored: &[HistoryEvent]) -> Vec<HistoryEvent> {
+    let encoded = stored.iter().map(|it| as_past_event(&it.encode_to_vec().into()));
+    decode(&encoded.collect::<Vec<_>>())
+}
+
 /// A history as a short text, in the notation of appendix A of the contract: `OrchestratorStarted#-1,
 /// ExecutionStarted#0, TaskScheduled#1, OrchestratorStarted#-1, TaskCompleted#-1(1)`.
 ///

@@ -347,17 +347,17 @@ async fn dotnet_worker_streams_long_histories() {
 async fn dotnet_worker_streams_a_history_above_the_message_size() {
     let server = TestServer::start().await;
     let client = server.client();
-    // The input and the result of each activity are in the history, so it grows by more than a megabyte per turn.
+    // The result of each activity is in the history.
     let program = echoing().orchestrator("Chain", |history| {
         let done = (1..).take_while(|id| history.result(*id).is_some()).count() as i32;
         match done {
-            6 => vec![complete(7, &done.to_string())],
+            9 => vec![complete(10, &done.to_string())],
             _ => vec![schedule_task(done + 1, "Echo", &"x".repeat(600_000))],
         }
     });
     let worker = dotnet::run(&program, &client, dotnet::Options::default());
     let id = &start(&client, "Chain", 1).await[0];
-    assert_eq!(client.output(id).await, "6");
+    assert_eq!(client.output(id).await, "9");
     assert!(worker.counts.histories.load(Relaxed) > 0);
     worker.stop().await;
 }

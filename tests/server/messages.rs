@@ -297,7 +297,7 @@ async fn rewind_and_restart_repeat_failed_work() {
         let request = wire::RestartInstanceRequest {
             instance_id: id.into(),
             restart_with_new_instance_id: new,
-            undo_anyway: false,
+            ..Default::default()
         };
         client.rpc().restart_instance(request).await.map(|answer| answer.into_inner().instance_id)
     };
@@ -315,6 +315,7 @@ async fn rewind_and_restart_repeat_failed_work() {
     assert!(copy.len() == 32 && copy.bytes().all(|b| b.is_ascii_hexdigit()), "{copy} (R2.70)");
     let state = client.wait_started(&copy).await;
     assert_eq!((state.name.as_str(), state.input.map(String::from)), ("Waits", Some("i".into())));
+    assert!(state.tags.is_empty(), "an SDK's restart adds no tag (R10.22)");
     assert_eq!(client.status("waits").await, Running, "the original instance continues");
 
     client.start("parent", "Parent", "").await;

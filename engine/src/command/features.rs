@@ -214,4 +214,13 @@ features! {
     /// The field `RepairOptions::to_end`. Each termination records a suspension that it ends.
     #[doc(hidden)]
     ResetsToEnd = 14;
+    /// A pattern of the rule `once` does not cover the child that makes the HTTP calls of Durable Functions.
+    #[doc(hidden)]
+    HttpChildren = 14;
+    /// The copy that a job starts has a tag with the id of the original.
+    #[doc(hidden)]
+    SourceTags = 14;
+    /// The error for a history with too many bytes says what the last turn adds.
+    #[doc(hidden)]
+    HistoryGrowthInErrors = 14;
 }

@@ -22,8 +22,20 @@ pub fn events_in(
     generation: u64,
     indices: Range<u32>,
 ) -> Vec<Bytes> {
+    first_events_in(view, at, generation, indices, u32::MAX)
+}
+
+/// Like [`events_in`], but reads no further row once it has `bytes` bytes.
+#[doc(hidden)]
+pub fn first_events_in(
+    view: &dyn View,
+    at: &InstanceKey,
+    generation: u64,
+    indices: Range<u32>,
+    bytes: u32,
+) -> Vec<Bytes> {
     let (from, end) = (indices.start, indices.end);
-    let query = GetHistoryPart { at: at.clone(), generation, from, end, bytes: u32::MAX };
+    let query = GetHistoryPart { at: at.clone(), generation, from, end, bytes };
     let part = (from < end).then(|| query.answer(view).part).flatten();
     part.map(|part| part.events).unwrap_or_default()
 }

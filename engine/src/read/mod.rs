@@ -61,6 +61,8 @@ pub use entity::{
 };
 pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
+#[doc(hidden)]
+pub use history::first_events_in;
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use holds::hash_queued_event;

@@ -18,7 +18,7 @@ pub struct ExpectedEvent {
     pub time: i64,
     /// The class of the turn.
     pub class: WorkClass,
-    /// Size of the history that the turn contains.
+    /// Stored size of the history before the turn.
     pub history_bytes: u64,
     pub(super) event: Bytes,
     generation: u64,

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use durahub_proto::own::Limit;
 
 use super::{Deadline, InstanceRecord, NamePattern};
+use crate::command::{COMMAND_SET, Feature};
+use crate::functions::HTTP_CHILD;
 
 /// The keys of each map are names of orchestrations in lower case, in which `*` stands for any text.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -107,9 +109,18 @@ impl EndRules {
     /// Whether an orchestration has the rule `once`. Handlers never have it, so that `*` does not prevent their repair.
     #[doc(hidden)]
     pub fn runs_once(&self, record: &InstanceRecord) -> bool {
-        record.handler_of.is_none()
-            && NamePattern::choose(&self.once, &record.name.to_lowercase())
-                .is_some_and(|(_, is_once)| *is_once)
+        self.runs_once_in_set(COMMAND_SET, record)
+    }
+
+    /// Like [`EndRules::runs_once`], for a command that states a command set.
+    pub(crate) fn runs_once_in_set(&self, command_set: u32, record: &InstanceRecord) -> bool {
+        let name = record.name.to_lowercase();
+        let Some((pattern, is_once)) = NamePattern::choose(&self.once, &name) else { return false };
+        // This child has the same id in each round of a loop, and the app cannot choose another one.
+        let is_exempt = name == HTTP_CHILD
+            && !NamePattern(pattern).is_exact()
+            && command_set >= Feature::HttpChildren.command_set();
+        *is_once && !is_exempt && record.handler_of.is_none()
     }
 
     /// Returns the deadline of an orchestration whose time begins at `since`.

@@ -223,7 +223,7 @@ impl InstanceRecord {
         const NO: u32 = 0;
         const NEW: u32 = Feature::AwaitedCompensations.command_set();
         let has_stopped = self.phase() > Phase::Completed;
-        let runs_once = rules.runs_once(self);
+        let runs_once = rules.runs_once_in_set(command_set, self);
         let columns = [
             (self.due_handler().is_some(), SkipReason::DueUndoing),
             (self.is_waived, SkipReason::Waived),

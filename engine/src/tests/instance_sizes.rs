@@ -63,14 +63,23 @@ fn a_turn_that_ends_or_continues_as_new_never_exceeds_a_limit() {
 
 #[test]
 fn too_many_bytes_in_a_history_fail_the_instance() {
-    let mut partition = started(InstanceSizes { history_bytes: 1_000, ..InstanceSizes::DEFAULT });
-    let large = wire::ScheduleTaskAction {
-        name: "A".into(),
-        input: Some("x".repeat(2_000).into()),
-        ..Default::default()
+    let advice_in_set = |command_set| {
+        let limits = InstanceSizes { history_bytes: 1_000, ..InstanceSizes::DEFAULT };
+        let mut partition = TestPartition { command_set, ..started(limits) };
+        let large = wire::ScheduleTaskAction {
+            name: "A".into(),
+            input: Some("x".repeat(2_000).into()),
+            ..Default::default()
+        };
+        let failure = failure_of(&mut partition, vec![action(1, Action::ScheduleTask(large))]);
+        failure.unwrap().split_once("(limits.max_history_bytes); ").unwrap().1.to_owned()
     };
-    let failure = failure_of(&mut partition, vec![action(1, Action::ScheduleTask(large))]);
-    assert!(failure.is_some_and(|text| text.contains("limits.max_history_bytes")));
+    assert_eq!(
+        advice_in_set(13),
+        "begin anew with continue-as-new, or spread the work over child orchestrations"
+    );
+    let advice = advice_in_set(14);
+    assert!(advice.contains("adds 2009 bytes of inputs") && advice.contains("raise"), "{advice}");
 }
 
 #[test]

@@ -3,6 +3,8 @@
 use super::*;
 use crate::command::{AdvanceJob, ClearHub, CreateHub, CreateJob, DeleteHub, SetJobState};
 use crate::read::{GetJobs, ListFilter, ListOrder, Query as _};
+use crate::state::message::MessageBody;
+use crate::state::tables::OUTBOX;
 use crate::state::{JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SkipReason};
 use crate::{Rejection, Reply};
 
@@ -146,6 +148,19 @@ fn each_copy_is_started_once() {
         .into_iter()
         .map(|(_, to)| to.instance);
     assert!(copies.eq(ids().map(|id| format!("{id}-job1"))));
+}
+
+#[test]
+fn a_copy_names_its_source_once_all_nodes_know_that() {
+    let source_of_first_copy = |command_set| {
+        let mut partition = TestPartition { command_set, ..ten_instances(true) };
+        run(&mut partition, JobAction::RestartWithNewId, |_| ());
+        let (position, _) = read::outbox_after(&partition.rows, None, 1).remove(0);
+        let body = OUTBOX.get(&partition.rows, position).and_then(|it| it.body);
+        let Some(MessageBody::Start(start)) = body else { panic!("{body:?}") };
+        start.request.tags.get("MS_DurableFunctions_SourceInstanceId").cloned()
+    };
+    assert_eq!([13, 14].map(source_of_first_copy), [None, ids().next()]);
 }
 
 #[test]

@@ -273,6 +273,7 @@ impl RestartOptions {
             instance_id,
             restart_with_new_instance_id: self.new_id,
             undo_anyway: self.undo_anyway,
+            names_source: true,
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::dispatch::history_cache::HistoryCache;
 use crate::engine::read::{GetHead, GetHistoryPart};
 use crate::engine::{HubId, InstanceKey};
 use crate::partition::state_machine::Partition;
+use crate::policy::past_inputs::omit_inputs;
 
 /// Maximum size of a history chunk with several events, in bytes (R2.92). A chunk with one event can be larger.
 const CHUNK: usize = 256 * 1024;
@@ -51,7 +52,7 @@ struct HistoryReader {
     /// Numbers of the events that the stream omits. After a failed orchestration was rewound, its worker must not
     /// receive the events about the rewind (R4.82).
     hidden: Vec<u32>,
-    /// Whether a worker needs the history for a turn. It will then need it again soon.
+    /// Whether a worker needs the history for a turn. It will then need it again soon, and needs no inputs of past steps.
     is_for_turn: bool,
     /// Maximum size of one event, in bytes.
     event_bytes: usize,
@@ -173,8 +174,9 @@ impl HistoryReader {
             false => reader.read(query).await,
         };
         let Some(part) = answer.map_err(status::from_cluster_error)?.part else { return Ok(false) };
-        let events = part.events;
-        self.cache().inspect(|it| it.append(at, generation, from, &events));
+        let mut events = part.events;
+        let omitted_bytes = if self.is_for_turn { omit_inputs(&mut events) } else { 0 };
+        self.cache().inspect(|it| it.append(at, generation, from, &events, omitted_bytes));
         let next = from + events.len() as u32;
         reserved.shrink_to(events.iter().map(|event| event.len() + FRAMING).sum());
         self.reserved = Some(reserved);

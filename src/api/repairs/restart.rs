@@ -7,15 +7,13 @@ use super::advice::{self, Attempt};
 use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
 use crate::engine::command::{RepairOptions, Restart, Start};
+use crate::engine::functions::SOURCE_TAG;
 use crate::engine::read::GetState;
 use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
 use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
 const LOG_TARGET: &str = "durahub::api::restart";
-
-/// If a Functions app restarts an instance with a new id, this tag of the copy has the old id.
-const SOURCE_TAG: &str = "MS_DurableFunctions_SourceInstanceId";
 
 impl HubView {
     /// Only the refusal of the preview is set.
@@ -39,8 +37,12 @@ impl Api {
         hub: HubId,
         request: wire::RestartInstanceRequest,
     ) -> Result<wire::RestartInstanceResponse, Status> {
-        let wire::RestartInstanceRequest { instance_id, restart_with_new_instance_id, undo_anyway } =
-            request;
+        let wire::RestartInstanceRequest {
+            instance_id,
+            restart_with_new_instance_id,
+            undo_anyway,
+            names_source,
+        } = request;
         let check =
             self.check_restart(hub, &instance_id, restart_with_new_instance_id, undo_anyway);
         let (preview, hub_name) = (check.await?, self.0.dispatch.hub_name(hub));
@@ -49,7 +51,10 @@ impl Api {
             return Err(ErrorReason::RepairRefused.error(refusal));
         }
         let (target, command) = if restart_with_new_instance_id {
-            let request = self.build_copy_request(hub, &instance_id).await?;
+            let mut request = self.build_copy_request(hub, &instance_id).await?;
+            if names_source {
+                request.tags.insert(SOURCE_TAG.to_owned(), instance_id.clone());
+            }
             (
                 request.instance_id.clone(),
                 Command::Start(Start { hub, request, ..Default::default() }),

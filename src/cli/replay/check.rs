@@ -14,6 +14,7 @@ use crate::cli::connect::{Connection, MAX_MESSAGE, Output, durable_task_client};
 use crate::cli::failure::Failure;
 use crate::cli::instance::{Repairs, ending_in, explain};
 use crate::policy::hold_on::HoldOn;
+use crate::policy::past_inputs::omit_inputs;
 
 pub(super) struct Checker {
     connection: Connection,
@@ -139,6 +140,7 @@ impl Checker {
         }
     }
 
+    /// Returns the events as a worker gets them: without the inputs of past steps.
     async fn read_history(
         &self,
         id: &str,
@@ -152,7 +154,8 @@ impl Checker {
         let mut client = durable_task_client(self.connection.clone());
         let (mut chunks, mut events) =
             (client.stream_instance_history(request).await?.into_inner(), Vec::new());
-        while let Some(chunk) = chunks.message().await? {
+        while let Some(mut chunk) = chunks.message().await? {
+            omit_inputs(&mut chunk.events);
             events.extend(chunk.events);
         }
         Ok(events)

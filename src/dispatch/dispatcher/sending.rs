@@ -16,9 +16,7 @@ use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{Assignment, Cause, HubQueue, StreamId, WorkKey};
 use crate::dispatch::registry::{DispatchedItem, ItemSource, StreamTarget};
 use crate::dispatch::reporting::hub_metrics::seconds;
-use crate::dispatch::work_item::{
-    ItemOptions, ReadItem, TooLargeItem, read_http_caller, read_work_item,
-};
+use crate::dispatch::work_item::{ItemOptions, ReadItem, ReadyItem, TooLargeItem, read_work_item};
 use crate::engine::read::{ExpectedEvent, TurnEvents};
 use crate::engine::{Command, HubId, InstanceSizes, read};
 use crate::partition::state_machine::{EngineView, VersionGate as _};
@@ -54,21 +52,14 @@ impl Dispatcher {
             }
             let limited =
                 limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, &to.key, &it));
-            let item = read_work_item(rows, hub, &to.key, options);
-            let caller = item.as_ref().and_then(|item| read_http_caller(rows, item));
-            Ok((item, limited, caller))
+            Ok((read_work_item(rows, hub, &to.key, options), limited))
         });
         let Some(found) = found else {
             self.end_delivery(hub, &to, self.postpone_unreadable(hub, &to.key));
             return Ok(());
         };
-        let (item, limited, caller) =
+        let (item, limited) =
             found.inspect_err(|_| self.end_delivery(hub, &to, Cause::DEFERRED))?;
-        if let Some(caller) = caller
-            && !self.queues.with_hub(hub, |queue| queue.require_orchestrator(&to, &caller))
-        {
-            return Err(HeldBack);
-        }
         match item {
             None => self.end_delivery(hub, &to, Cause::Done),
             Some(ReadItem::Postponed(time)) => self.end_delivery(hub, &to, Cause::Postponed(time)),
@@ -76,7 +67,12 @@ impl Dispatcher {
             Some(ReadItem::Withdrawn(command)) => {
                 tokio::spawn(self.clone().end_without_worker(hub, to, *command));
             }
-            Some(ReadItem::Ready(work, item)) => {
+            Some(ReadItem::Ready(ReadyItem { work, item, http_caller })) => {
+                if let Some(caller) = http_caller
+                    && !self.queues.with_hub(hub, |queue| queue.require_orchestrator(&to, &caller))
+                {
+                    return Err(HeldBack);
+                }
                 if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
                     return Err(HeldBack);
                 }

@@ -24,7 +24,8 @@ pub fn check_instance(
     let Ok(events) = decoded else {
         return vec!["an event of its history cannot be read (S3)".to_owned()];
     };
-    if !encoded.starts_with(&record.past) {
+    let as_past: Vec<_> = encoded.iter().map(crate::history::as_past_event).collect();
+    if !as_past.starts_with(&record.past) {
         violations
             .push("its history differs from the history that a worker received (S3)".to_owned());
     }

@@ -332,11 +332,13 @@ impl RecordedHistory {
 
     /// Records the history of earlier turns that a worker received. It may only grow at its end (S3, R4.9).
     pub fn record_history(&self, instance: &str, past: &[Bytes]) {
+        // A leader of the previous release still sends the inputs.
+        let past: Vec<_> = past.iter().map(crate::history::as_past_event).collect();
         let changed = self.with(instance, |record| {
             let common = record.past.len().min(past.len());
             let changed = record.past[..common] != past[..common];
             if past.len() > record.past.len() {
-                record.past = past.to_vec();
+                record.past = past;
             }
             changed
         });

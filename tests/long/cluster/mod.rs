@@ -8,6 +8,7 @@
 //! - [`command_sets`]: the behaviour of a cluster while a member is missing, or has the previous version;
 //! - [`event_order`]: unread events at continue-as-new, during an upgrade;
 //! - [`holds`]: held bugs, kept generations and resets to the end, during an upgrade;
+//! - [`agents`]: large inputs of steps, and the HTTP calls of Functions apps, during an upgrade;
 //! - [`kept_results`]: results that arrive while the cluster has no majority;
 //! - [`feeds`]: work of all leaders at any gateway;
 //! - [`moves`]: planned changes of leaders while workers hold work items;
@@ -31,6 +32,7 @@
 //! `DURAHUB_CLUSTER_KILLS` is the number of kills in the first test (default 4). `DURAHUB_CLUSTER_ROUNDS` is the
 //! number of rounds of cuts and restarts (default 1). `DURAHUB_TEST_BINARY` names another server binary to test.
 
+mod agents;
 mod answers;
 mod backups;
 mod changes;

@@ -142,6 +142,8 @@ async fn exit_code_shows_how_an_instance_ended() {
     run(&server, &["instance", "wait", "b", "--timeout", "20s"]).await.code(7);
     let new = run(&server, &["instance", "restart", "b", "--new-id"]).await.code(0).out;
     assert_ne!(new.trim(), "b");
+    let tags = server.client().wait(new.trim()).await.tags;
+    assert_eq!(tags["MS_DurableFunctions_SourceInstanceId"], "b", "R10.22");
     run(&server, &["instance", "wait", new.trim(), "--timeout", "20s"]).await.code(7);
     assert_eq!(run(&server, &["instance", "restart", "b"]).await.code(0).out, "b\n");
 

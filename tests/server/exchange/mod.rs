@@ -129,10 +129,10 @@ async fn turn_has_all_fields_for_workers() {
     assert_ne!(first.token, second.token, "R3.43");
     worker.complete_turn(&second, vec![complete(2, "z")]).await;
     assert_eq!(client.output("a1").await, "z");
-    // R2.96: the history contains exactly the events that the workers received, and the end.
+    // R2.96: the history contains exactly the events that the workers received, the inputs of the steps, and the end.
     let history = client.history("a1").await;
     let sent: Vec<_> = second.history.past.iter().chain(&second.history.new).cloned().collect();
-    assert_eq!(history[..history.len() - 1], sent[..]);
+    assert_eq!(harness::history::as_past_events(&history[..history.len() - 1]), sent);
     worker.expect_nothing(Duration::from_millis(200)).await;
 }
 

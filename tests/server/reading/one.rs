@@ -46,6 +46,10 @@ async fn long_history_is_sent_in_chunks() {
         worker.complete_turn(&turn, Vec::new()).await;
         turn = worker.next_turn().await;
     }
+    // The results are past events only in the next turn.
+    worker.complete_turn(&turn, Vec::new()).await;
+    client.raise("long", "go", "").await;
+    let turn = worker.next_turn().await;
     let request = |execution: Option<&str>, working| wire::StreamInstanceHistoryRequest {
         instance_id: "long".into(),
         execution_id: execution.map(Into::into),
@@ -69,7 +73,7 @@ async fn long_history_is_sent_in_chunks() {
     worker.complete_turn(&turn, vec![complete(41, "done")]).await;
     let all = chunks(request(Some(""), false)).await.concat();
     assert!(history::compact(&all).ends_with("ExecutionCompleted#41"));
-    assert_eq!(all[..turn.history.past.len()], turn.history.past);
+    assert_eq!(history::as_past_events(&all[..turn.history.past.len()]), turn.history.past);
 }
 
 /// R2.92: a client can read an instance that continues as new again and again. The server refuses only a reader that

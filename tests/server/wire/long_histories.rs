@@ -28,7 +28,7 @@ async fn each_turn_has_the_stored_history_of_its_generation() {
     for generation in ["a", "b"] {
         for step in 1..=20 {
             let turn = worker.next_turn().await;
-            let stored = client.history("loop").await;
+            let stored = history::as_past_events(&client.history("loop").await);
             assert!(turn.history.past == stored, "{generation}{step}");
             assert!(streamed_for_turn(&client).await == stored, "{generation}{step}");
             // One event is larger than a chunk.

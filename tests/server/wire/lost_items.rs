@@ -189,7 +189,8 @@ async fn javascript_requests_only_a_history_that_does_not_fit_and_survives_a_bro
         client.start("a", "Order", "").await;
         for step in 1..=8 {
             let (turn, input) = (worker.next_turn().await, "x".repeat(input_bytes / 8));
-            worker.complete_turn(&turn, vec![schedule_task(step, "Charge", &input)]).await;
+            let action = harness::actions::send_event(step, "nobody", "note", &input);
+            worker.complete_turn(&turn, vec![action]).await;
             client.raise("a", "go", "").await;
         }
         let turn = worker.next_turn().await;

@@ -8,6 +8,7 @@ mod live_workers;
 mod long_histories;
 mod lost_items;
 mod overdue;
+mod past_inputs;
 mod stated_names;
 
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use durahub_proto::{own, wire};
 use harness::actions::{complete, create_timer, schedule_task};
 use harness::server::http_get;
 use harness::wait::{LIMIT, until};
-use harness::{TestServer, Worker, WorkerOptions};
+use harness::{TestServer, Worker, WorkerOptions, history};
 use tonic::Code;
 
 /// A request that starts an instance.
@@ -201,14 +202,9 @@ async fn item_above_the_message_size_fails_only_its_instance() {
     client.start("a2", "A", "").await;
     let turn = worker.next_turn_of("a2").await;
     worker.complete_turn(&turn, vec![schedule_task(1, "Large", &large)]).await;
-    // The history of this instance also contains the large input, so the instance fails too.
-    let request = wire::GetInstanceRequest { instance_id: "a2".into(), ..Default::default() };
-    let state =
-        client.rpc().wait_for_instance_completion(request).await.expect("waits").into_inner();
-    assert_eq!(
-        state.orchestration_state.expect("state").orchestration_status(),
-        wire::OrchestrationStatus::Failed
-    );
+    let turn = worker.next_turn_of("a2").await;
+    assert_eq!(history::compact(&turn.history.new), "OrchestratorStarted#-1, TaskFailed#-1(1)");
+    worker.complete_turn(&turn, vec![complete(2, "")]).await;
 
     client.start("a3", "A", "").await;
     let turn = worker.next_turn_of("a3").await;

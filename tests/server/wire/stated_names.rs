@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use durahub_proto::wire;
-use harness::actions::schedule_task;
+use durahub_proto::wire::history_event::EventType;
+use harness::actions::{complete, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::Request;
 use harness::wait::{until, until_time};
-use harness::{Client, TestServer, Worker, WorkerOptions};
+use harness::{Client, Program, TestServer, Worker, WorkerOptions};
 
 const HTTP: &str = "BuiltIn::HttpActivity";
 
@@ -141,4 +142,36 @@ async fn after_a_restart_an_http_call_waits_for_its_app_or_a_host_without_names(
     reports.expect_nothing(Duration::from_millis(300)).await;
     let mut without_names = Worker::connect(&client, WorkerOptions::default()).await;
     assert_eq!(without_names.next_activity().await.request.name, HTTP);
+}
+
+/// R10.19: the library for Python 2.0 makes each call in a child, which each app has.
+#[tokio::test]
+async fn the_child_of_an_http_call_and_its_activity_run_only_in_the_app_of_the_parent() {
+    const CHILD: &str = "BuiltIn__HttpPollOrchestrator";
+    const ACTIVITY: &str = "BuiltIn__HttpActivity";
+    let app = |name| WorkerOptions::default().serving(&[name, CHILD], &[ACTIVITY]);
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
+    let client = server.client();
+    // This app answers nothing, so an item that it got would never reach the other one.
+    let _reports = Worker::connect(&client, app("Report")).await;
+    let program = Program::new()
+        .orchestrator("Pay", |history| {
+            let is_result =
+                |it: &&EventType| matches!(it, EventType::SubOrchestrationInstanceCompleted(_));
+            match history.events().filter(is_result).count() {
+                0 if history.past.is_empty() => {
+                    (1..=10).map(|id| start_child(id, &format!("pay:{id}"), CHILD, "")).collect()
+                }
+                10 => vec![complete(11, "paid")],
+                _ => Vec::new(),
+            }
+        })
+        .orchestrator(CHILD, |history| match history.result(1) {
+            None => vec![schedule_task(1, ACTIVITY, "")],
+            Some(_) => vec![complete(2, "")],
+        })
+        .activity(ACTIVITY, |_| Ok(String::new()));
+    let _payments = program.run(&client, WorkerOptions { activities: 1, ..app("Pay") });
+    client.start("pay", "Pay", "").await;
+    assert_eq!(client.output("pay").await, "paid");
 }

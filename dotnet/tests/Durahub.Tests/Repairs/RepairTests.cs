@@ -11,12 +11,13 @@ namespace Durahub.Tests.Repairs;
 /// </summary>
 public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture>
 {
-    public static TheoryData<string> FunctionsApps => ["in-process", "isolated", "python", "node"];
+    public static TheoryData<string> FunctionsApps => ["in-process", "isolated", "python", "python2", "node"];
 
     public static TheoryData<string> Apps => ["dtfx", "in-process", "isolated", "python", "node"];
 
     [Theory]
     [MemberData(nameof(Apps))]
+    [InlineData("python2")]
     public async Task A_repair_does_not_pay_an_order_that_was_cancelled_after_its_failure(string app)
     {
         const string Id = "cancellable";
@@ -29,6 +30,7 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
     }
 
     /// <summary>The payment has failed the code, but the open mail hides that. So the history has the cancellation before the end.</summary>
+    /// <remarks>In Python 2.0, the code sees the failure only after the mail, so the cancellation wins.</remarks>
     [Theory]
     [MemberData(nameof(Apps))]
     public async Task A_repair_does_not_pay_an_order_that_was_cancelled_while_another_step_ran(string app)
@@ -50,6 +52,7 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
 
     [Theory]
     [MemberData(nameof(Apps))]
+    [InlineData("python2")]
     public async Task A_repair_pays_an_order_after_its_deadline_only_if_it_shifts_the_timers(string app)
     {
         const string Id = "urgent";
@@ -79,6 +82,7 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
     /// <summary>.NET ends a retry policy with one more timer, which is no reaction of the parent's code.</summary>
     [Theory]
     [MemberData(nameof(Apps))]
+    [InlineData("python2")]
     public async Task A_repair_continues_a_child_that_has_used_up_the_policy_of_its_running_parent(string app)
     {
         const string Id = "batch-outage", Failed = $"plain-{Id}", Waiting = $"approved-{Id}";
@@ -86,7 +90,7 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
         shop.Books.Break(Failed, "pay");
         await shop.BeginAsync(Id);
         await shop.UntilStepsAsync(Id, 2, "child", "failed");
-        await shop.UntilStepsAsync(Id, 2, "timer", "completed");
+        await shop.UntilStepsAsync(Id, app == "python2" ? 1 : 2, "timer", "completed");
         shop.Books.Mend(Failed, "pay");
 
         await shop.AskAsync("instance", "repair", Id);
@@ -99,6 +103,7 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
     [Theory]
     [InlineData("in-process")]
     [InlineData("python")]
+    [InlineData("python2")]
     [InlineData("node")]
     public async Task A_rewind_refuses_a_saga_that_has_compensated(string app)
     {

@@ -15,6 +15,7 @@ public sealed class SagaTests
     [InlineData("in-process", "In-process")]
     [InlineData("node", "Node")]
     [InlineData("python", "Python 1.x")]
+    [InlineData("python2", "Python 2.0")]
     public async Task The_manual_has_the_charges_and_refunds_of_each_accident(string app, string column)
     {
         await using Shop shop = await Shop.StartAsync(app);

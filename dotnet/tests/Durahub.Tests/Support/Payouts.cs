@@ -8,7 +8,8 @@ namespace Durahub.Tests.Support;
 /// </summary>
 /// <remarks>
 /// The seller "declined" gets the error CardDeclined("insufficient funds"). "wrapped" gets the error "cannot pay", with
-/// CardDeclined as its cause. In Node, "nameless" gets a subclass of Error that sets no name.
+/// CardDeclined as its cause. In Node, "nameless" gets a subclass of Error that sets no name. In Python, "two-lines"
+/// gets CardDeclined with "insufficient funds" in the second line of its message.
 /// </remarks>
 public sealed class Payouts : IDisposable
 {

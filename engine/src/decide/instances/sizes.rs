@@ -33,7 +33,7 @@ pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) 
 ///
 /// Returns an error if the instance would exceed a limit. The error text is for the user.
 pub(crate) fn check(
-    limits: &InstanceSizes,
+    plan: &Plan<'_>,
     record: &mut InstanceRecord,
     appended: &[Bytes],
     sorted: SortedActions,
@@ -41,6 +41,7 @@ pub(crate) fn check(
     if sorted.outcome.is_some() {
         return Ok(sorted);
     }
+    let limits = &plan.limits;
     let started = sorted.actions.iter().filter(|(_, action)| returns_result(action)).count();
     record.pending = record.pending.saturating_add(u32::try_from(started).unwrap_or(u32::MAX));
     let (pending, limit) = (record.pending, limits.pending);
@@ -64,9 +65,16 @@ pub(crate) fn check(
     let bytes = record.history_bytes + (appended_bytes + action_bytes) as u64;
     let limit = limits.history_bytes;
     if InstanceSizes::exceeds(limit, bytes) {
+        let growth = match plan.has(Feature::HistoryGrowthInErrors) {
+            false => String::new(),
+            true => format!(
+                "it stores the input and the result of each step, and the last turn alone adds {action_bytes} bytes of inputs \
+                 and {appended_bytes} bytes of results and events; raise this limit, pass smaller values, "
+            ),
+        };
         return Err(format!(
             "the history of this orchestration would take {bytes} bytes, the limit is {limit} \
-             (limits.max_history_bytes); {ADVICE}"
+             (limits.max_history_bytes); {growth}{ADVICE}"
         ));
     }
     Ok(sorted)

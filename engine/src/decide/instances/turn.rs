@@ -71,7 +71,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     let sorted = actions::sort(command.actions)
         .map(|sorted| turn.judge_repair(plan, sorted))
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, entity_ids))
-        .and_then(|sorted| sizes::check(&plan.limits, &mut turn.record, &turn.appended, sorted));
+        .and_then(|sorted| sizes::check(plan, &mut turn.record, &turn.appended, sorted));
     turn.execute(plan, sorted);
     Ok(Reply::Done)
 }

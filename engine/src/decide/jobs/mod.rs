@@ -14,6 +14,7 @@ use crate::command::{
     AdvanceJob, Cancel, CreateJob, Feature, RaiseEvent, Restart, Resume, Rewind, SetJobState,
     Suspend, Terminate,
 };
+use crate::functions::SOURCE_TAG;
 use crate::repair::StepRef;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{MessageBody, StartMessage};
@@ -232,9 +233,12 @@ fn start_copy(plan: &mut Plan<'_>, step: &AdvanceJob, at: &InstanceKey, record: 
     if plan.id_limit(step.id_length, false).excess(&id).is_some() {
         id = start::new_execution_id(plan.stamp.seed);
     }
-    let request = wire::CreateInstanceRequest {
+    let mut request = wire::CreateInstanceRequest {
         instance_id: id.clone(),
         ..start::restart_request(plan, at, record)
     };
+    if plan.has(Feature::SourceTags) {
+        request.tags.insert(SOURCE_TAG.to_owned(), at.instance.clone());
+    }
     plan.send(at.hub, id, MessageBody::Start(StartMessage { request, ..Default::default() }));
 }

@@ -68,6 +68,31 @@ fn a_name_can_be_exempt_from_a_pattern() {
 }
 
 #[test]
+fn only_its_exact_name_gives_the_rule_to_the_child_of_an_http_call() {
+    let call = || {
+        let child = wire::CreateSubOrchestrationAction {
+            instance_id: "a:1".into(),
+            name: "BuiltIn__HttpPollOrchestrator".into(),
+            ..Default::default()
+        };
+        vec![action(1, Action::CreateSubOrchestration(child))]
+    };
+    let second_round_is_refused = |pattern, command_set| {
+        let partition = TestPartition { command_set, ..TestPartition::upgraded() };
+        let mut partition = with_once(partition, pattern);
+        partition.answer("a", call());
+        partition.answer("a:1", end(Completed));
+        partition.answer("a", end(ContinuedAsNew));
+        partition.answer("a", call());
+        partition.last_failure_of_child("a").is_some()
+    };
+    assert!(!second_round_is_refused("*", 14));
+    assert!(!second_round_is_refused("builtin*", 14));
+    assert!(second_round_is_refused("builtin__httppollorchestrator", 14));
+    assert!(second_round_is_refused("*", 13), "older replicas refuse it");
+}
+
+#[test]
 fn a_starting_event_that_the_last_turn_has_missed_begins_no_next_run() {
     let mut partition = with_once(TestPartition::upgraded(), "n");
     let turn = partition.next_turn("a").unwrap();

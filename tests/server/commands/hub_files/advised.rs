@@ -37,7 +37,7 @@ fn the_files_of_the_examples_and_the_demo_extend_the_advised_one() {
     let mut advised: toml::Table = advised_file(&[]).parse().unwrap();
     // None of them is a Functions app.
     advised["activities"].as_table_mut().unwrap().remove("BuiltIn::HttpActivity").unwrap();
-    let examples = ["python", "typescript", "csharp", "java", "go", "shop", "chat"];
+    let examples = ["python", "typescript", "csharp", "java", "go", "shop", "chat", "agents"];
     let read = |path: String| std::fs::read_to_string(project(&path)).unwrap();
     let mut files = Vec::from(examples.map(|it| read(format!("examples/{it}/hub.toml"))));
     let demo = read("src/cli/demo/shop.rs".into());

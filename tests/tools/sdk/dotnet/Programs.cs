@@ -94,14 +94,14 @@ static async Task StreamedHistoryAsync(Hub hub)
         .AddOrchestratorFunc("long", async context =>
         {
             int total = 0;
-            for (int round = 0; round < 4; round++)
+            for (int round = 0; round < 7; round++)
             {
                 total += (await context.CallActivityAsync<string>("echo", new string('x', 800_000))).Length;
             }
 
             return total;
         }));
-    Equal(await hub.RunAsync("long"), "3200000", "length of all results");
+    Equal(await hub.RunAsync("long"), "5600000", "length of all results");
 }
 
 static async Task EventOrTimerAsync(Hub hub)

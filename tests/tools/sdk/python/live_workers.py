@@ -118,12 +118,12 @@ def durable_agent(questions, think=lambda: None):
             yield ChatResponseUpdate(role="assistant", contents=[Content.from_text(text)])
 
     def add_agent(worker):
-        # By default, the framework itself refuses a state above 1 MiB.
-        agents = DurableAIAgentWorker(worker, deployment_mode="isolated_v2", max_state_bytes=4_000_000)
+        # With a budget, the framework deletes old messages. By default, the budget is 1 MiB.
+        agents = DurableAIAgentWorker(worker, deployment_mode="isolated_v2", max_state_bytes=None)
         agents.add_agent(Agent(ScriptedChat(), name="helper"))
 
     with hub.worker(configure=add_agent):
-        agent = DurableAIAgentClient(client).get_agent("helper")
+        agent = DurableAIAgentClient(client, max_poll_retries=300).get_agent("helper")
         session = agent.create_session()
         answers = [agent.run(question, session=session).text for question in questions]
     equal(answers, [f"{2 * turn + 1} messages, {question}" for turn, question in enumerate(questions)], "answers")
