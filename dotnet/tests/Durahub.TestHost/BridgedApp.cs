@@ -18,6 +18,11 @@ public static class BridgedApp
     public static string Scenario([OrchestrationTrigger] string history) =>
         Bridge.CallAsync(nameof(Scenario), history).GetAwaiter().GetResult();
 
+    /// <summary>Only the Python app has this orchestrator.</summary>
+    [FunctionName(nameof(Mirror))]
+    public static string Mirror([OrchestrationTrigger] string history) =>
+        Bridge.CallAsync(nameof(Mirror), history).GetAwaiter().GetResult();
+
     [FunctionName(nameof(Interpret))]
     public static string Interpret([OrchestrationTrigger] string history) =>
         Bridge.CallAsync(nameof(Interpret), history).GetAwaiter().GetResult();
@@ -78,7 +83,7 @@ public static class BridgedApp
     [FunctionName(nameof(Stumble))]
     public static Task<JToken> Stumble([ActivityTrigger] string input) => CallAsync(nameof(Stumble), input);
 
-    private static async Task<JToken> CallAsync(string name, string? input)
+    internal static async Task<JToken> CallAsync(string name, string? input)
     {
         using var reader = new JsonTextReader(new StringReader(await Bridge.CallAsync(name, input ?? "null")));
         reader.DateParseHandling = DateParseHandling.None;

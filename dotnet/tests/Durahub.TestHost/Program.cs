@@ -1,6 +1,6 @@
-// The real Durable extension in a console host, with one of four apps.
+// The real Durable extension in a console host, with one of five apps.
 //
-//   Durahub.TestHost --app in-process|isolated|python|node [--bridge:0 PROGRAM --bridge:1 FILE] [--SETTING VALUE]…
+//   Durahub.TestHost --app in-process|isolated|python|python2|node [--bridge:0 PROGRAM --bridge:1 FILE] [--SETTING VALUE]…
 //
 // It prints the address of its HTTP port, and stops when its standard input ends. It has these rules of the Functions host:
 //
@@ -36,6 +36,7 @@ App.Settings = settings;
 {
     "in-process" => ("dotnet", typeof(InProcessApp)),
     "isolated" => ("dotnet-isolated", typeof(IsolatedApp)),
+    "python2" => ("python", typeof(Python2App)),
     var language => (language!, typeof(BridgedApp)),
 };
 Environment.SetEnvironmentVariable("FUNCTIONS_WORKER_RUNTIME", runtime);
@@ -84,7 +85,7 @@ await web.StartAsync();
 string address = web.Urls.Single();
 
 Environment.SetEnvironmentVariable("WEBSITE_HOSTNAME", settings["hostName"] ?? new Uri(address).Authority);
-using Bridge? bridge = functions == typeof(BridgedApp) ? new Bridge(settings.GetSection("bridge").Get<string[]>()!) : null;
+using Bridge? bridge = settings.GetSection("bridge").Get<string[]>() is { } command ? new Bridge(command) : null;
 BridgedApp.Bridge = bridge!;
 
 host = new HostBuilder()

@@ -55,6 +55,8 @@ def pay(payout):
         raise ConnectionError("the bank is down")
     if account.name == "declined":
         raise CardDeclined("insufficient funds")
+    if account.name == "two-lines":
+        raise CardDeclined("the bank has answered 402:\ninsufficient funds")
     if account.name == "wrapped":
         raise RuntimeError("cannot pay") from CardDeclined("insufficient funds")
     with account.open("a") as file:
@@ -168,6 +170,12 @@ def scenario(context):
     return result
 
 
+@app.function_name("Mirror")
+@app.orchestration_trigger(context_name="context")
+def mirror(context):
+    return {"input": context.get_input()}
+
+
 @app.function_name("Interpret")
 @app.orchestration_trigger(context_name="context")
 def interpret(context):
@@ -219,7 +227,7 @@ async def run_client(binding):
 FUNCTIONS = {function.get_function_name(): function for function in app.get_functions()}
 
 
-def invoke(name, payload):
+async def invoke(name, payload):
     """Orchestrators and entities take and return JSON text. Activities need the converter of the language worker."""
     handler = FUNCTIONS[name].get_user_function()
     if FUNCTIONS[name].get_trigger().type != "activityTrigger":
@@ -228,19 +236,20 @@ def invoke(name, payload):
     return ActivityTriggerConverter.encode(handler(value), expected_type=None).value
 
 
-async def serve(call):
+async def serve(call, invoke):
     name, payload = call["name"], call["payload"]
     try:
-        answer = {"result": await run_client(payload) if name == "Client" else invoke(name, payload)}
+        answer = {"result": await (run_client(payload) if name == "Client" else invoke(name, payload))}
     except Exception as error:
         answer = {"error": f"{type(error).__name__}: {error}", "stack": "".join(traceback.format_tb(error.__traceback__))}
     print(json.dumps({"id": call["id"], **answer}), flush=True)
 
 
-async def main():
+async def main(invoke):
     async with asyncio.TaskGroup() as calls:
         while line := await asyncio.to_thread(sys.stdin.buffer.readline):
-            calls.create_task(serve(json.loads(line)))
+            calls.create_task(serve(json.loads(line), invoke))
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main(invoke))

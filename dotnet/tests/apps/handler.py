@@ -9,6 +9,11 @@ import azure.durable_functions as df
 UNDO = {"Charge": "RefundCharge"}
 
 
+def input_of(step: dict[str, Any]) -> Any:
+    # The library 1.x has encoded each input once more.
+    return json.loads(step["input"][0])
+
+
 def all_steps(run: dict[str, Any]) -> Iterator[dict[str, Any]]:
     for step in run.get("steps", []):
         yield step
@@ -25,8 +30,7 @@ def undo_order(context: df.DurableOrchestrationContext) -> Generator[Any, Any, N
             left.append(step["name"])
             continue
         try:
-            # The library has encoded each input once more.
-            yield context.call_activity(UNDO[step["name"]], json.loads(step["input"][0]))
+            yield context.call_activity(UNDO[step["name"]], input_of(step))
         except Exception:
             left.append(step["name"])
     if left:

@@ -45,6 +45,7 @@ def run_order(context, twice):
         try:
             return (yield from pay_unless(context, deadline, book("pay")))
         finally:
-            if not deadline.is_completed:
+            # The library 2.0 lacks this property, and lets the code cancel a timer that has fired.
+            if not getattr(deadline, "is_completed", False):
                 deadline.cancel()
     raise ValueError(f"there is no program {program}")

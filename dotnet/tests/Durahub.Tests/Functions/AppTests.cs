@@ -151,6 +151,25 @@ public sealed class PythonTests(PythonTests.Host run) : AppTests(run), IClassFix
     public sealed class Host() : Run("python");
 }
 
+public sealed class Python2Tests(Python2Tests.Host run) : AppTests(run), IClassFixture<Python2Tests.Host>
+{
+    public static TheoryData<string> Names => [.. Scenarios.Of("python2")];
+
+    [Theory]
+    [MemberData(nameof(Names))]
+    public Task Scenario(string name) => CheckAsync(name);
+
+    [Fact]
+    public Task History_has_the_type_of_the_error() => CheckErrorTypeAsync("TimeoutError");
+
+    /// <summary>
+    /// Filters must let the hidden child and the hidden activity of <c>call_http</c> through. The library's messages to an entity
+    /// have no time, so with a reorder window, Azure Storage drops the second one as a duplicate.
+    /// </summary>
+    public sealed class Host() : Run(
+        "python2", Setup.Reference is null ? ":storageProvider:workItemFilteringEnabled=true" : ":entityMessageReorderWindowInMinutes=0");
+}
+
 public sealed class NodeTests(NodeTests.Host run) : AppTests(run), IClassFixture<NodeTests.Host>
 {
     public static TheoryData<string> Names => [.. Scenarios.Of("node")];

@@ -8,6 +8,7 @@ public sealed class ErrorTypeTests
     [Theory]
     [InlineData("node")]
     [InlineData("python")]
+    [InlineData("python2")]
     public async Task An_order_that_fails_with_the_error_of_a_step_has_it_as_its_cause(string app)
     {
         using Node node = await Node.StartAsync("--ephemeral");

@@ -34,6 +34,7 @@ public sealed class FunctionsHost : IDisposable
         string[] bridge = app switch
         {
             "python" => [Path.Combine(Setup.Libraries, "bin/python"), "-B", Path.Combine(Setup.Sources, "apps/app.py")],
+            "python2" => [Setup.Python2, "-B", Path.Combine(Setup.Sources, "apps/app2.py")],
             "node" => ["env", $"NODE_PATH={Setup.Libraries}/node_modules", "node", Path.Combine(Setup.Sources, "apps/app.mjs")],
             _ => [],
         };

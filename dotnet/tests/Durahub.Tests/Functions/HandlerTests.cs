@@ -10,6 +10,7 @@ public sealed class HandlerTests
     [Theory]
     [InlineData("node")]
     [InlineData("python")]
+    [InlineData("python2")]
     public async Task A_refund_gets_the_same_string_or_object_as_its_charge(string app)
     {
         using Node node = await Node.StartAsync("--ephemeral");

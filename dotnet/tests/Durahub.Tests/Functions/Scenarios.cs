@@ -193,7 +193,7 @@ public sealed class Scenarios(FunctionsHost host, string app)
     {
         Note("before", await host.GetAsync("entities/Counter/api"));
 
-        // Python expects an input that is encoded twice.
+        // Python 1.x expects an input that is encoded twice.
         Note("signal", await host.PostAsync("entities/Counter/api?op=add", app == "python" ? "3" : 3));
         Note("state", await host.UntilAsync("entities/Counter/api", it => it.Code == 200));
         JsonArray all = (await host.GetAsync("entities/Counter?fetchState=true")).Body!.AsArray();

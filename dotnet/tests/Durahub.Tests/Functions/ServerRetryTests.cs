@@ -6,7 +6,7 @@ namespace Durahub.Tests.Functions;
 /// <summary>The server retries the activities of each kind of app (S23).</summary>
 public sealed class ServerRetryTests
 {
-    public static TheoryData<string> Apps => ["in-process", "isolated", "python", "node"];
+    public static TheoryData<string> Apps => ["in-process", "isolated", "python", "python2", "node"];
 
     [Theory]
     [MemberData(nameof(Apps))]
@@ -28,7 +28,7 @@ public sealed class ServerRetryTests
         Assert.Equal([ByType, ByMessage], await MatchingAsync("declined"));
 
         // The language workers of Python and Node tell the host no cause.
-        Assert.Equal(app is "python" or "node" ? [ByWrapper] : [ByType, ByMessage, ByWrapper], await MatchingAsync("wrapped"));
+        Assert.Equal(app is "python" or "python2" or "node" ? [ByWrapper] : [ByType, ByMessage, ByWrapper], await MatchingAsync("wrapped"));
         if (app == "node")
         {
             Assert.Equal([ByMessage], await MatchingAsync("nameless"));

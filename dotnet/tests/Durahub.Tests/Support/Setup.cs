@@ -16,6 +16,9 @@ public static class Setup
     /// <summary>The folder with the libraries of the Python and Node apps.</summary>
     public static string Libraries => Required("TEST_LIBRARIES");
 
+    /// <summary>The interpreter that has the library 2.0 for Python. The script sets it only with <c>--python-2</c>.</summary>
+    public static string Python2 => Required("TEST_PYTHON_2");
+
     /// <summary>The connection string of Azurite.</summary>
     public static string Azurite => Required("TEST_AZURITE");
 
