@@ -4,6 +4,7 @@
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
+mod agents;
 mod dashboard;
 mod deploy;
 mod deploys;
