@@ -7,6 +7,7 @@
 //! A full cache accepts no further events. If it replaced older histories, then more histories than fit would evict
 //! each other before their next turns.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +27,8 @@ const MIN_BYTES: u64 = 8 << 10;
 const BLOCK_BYTES: usize = 16 << 10;
 /// Rows are read in parts of this size, so that their inputs are never in memory together.
 const PART_BYTES: usize = 256 << 10;
+/// Commands wait while a history is read. So a read stops after this many stored bytes, and continues after the commands.
+const BYTES_PER_READ: usize = 4 << 20;
 /// An unused history survives at most this many calls of [`HistoryCache::remove_unused`].
 const MAX_IDLE_ROUNDS: usize = 60;
 /// The encoded key of the field `HistoryChunk.events`: its number times 8, plus the wire type.
@@ -68,6 +71,26 @@ pub(super) struct PastEvents {
     pub(super) events: Vec<Bytes>,
 }
 
+/// The result of [`HistoryCache::load`].
+pub(super) enum Loaded<T> {
+    Whole(T),
+    TooLarge,
+    /// The read has spent its budget. The caller releases the rows, and calls again.
+    Unfinished,
+}
+
+/// What the earlier reads of one turn have loaded. The cache cannot keep it for them, because it may be full.
+#[derive(Default)]
+pub(crate) struct Progress(RefCell<Beginning>);
+
+/// The first events of a generation.
+#[derive(Default)]
+struct Beginning {
+    generation: u64,
+    blocks: Vec<Bytes>,
+    events: u32,
+}
+
 impl PastEvents {
     /// Their size in a message.
     pub(super) fn encoded_len(&self) -> usize {
@@ -87,7 +110,7 @@ impl HistoryCache {
         HistoryCache { capacity, is_in_use: AtomicBool::new(false), state: Mutex::default() }
     }
 
-    /// Returns the history of an orchestration for a worker. What the cache lacks comes from `view`. Returns `None` as soon as
+    /// Returns the history of an orchestration for a worker. What the cache lacks comes from `view`. The read stops as soon as
     /// the events take more than `limit` bytes.
     pub(super) fn load(
         &self,
@@ -95,48 +118,65 @@ impl HistoryCache {
         at: &InstanceKey,
         record: &InstanceRecord,
         limit: usize,
-    ) -> Option<PastEvents> {
+        progress: &Progress,
+    ) -> Loaded<PastEvents> {
+        let (generation, end) = (record.generation, record.history_events);
         let mut past = PastEvents::default();
         if record.history_bytes < MIN_BYTES {
-            past.events = read::events(view, at, record.generation, record.history_events);
+            past.events = read::events(view, at, generation, end);
             omit_inputs(&mut past.events);
         } else {
-            past.blocks = self.load_blocks(view, at, record, limit)?;
+            let read = |from, bytes| read::first_events_in(view, at, generation, from..end, bytes);
+            past.blocks = match self.load_blocks(at, generation, end, limit, progress, read) {
+                Loaded::Whole(blocks) => blocks,
+                Loaded::TooLarge => return Loaded::TooLarge,
+                Loaded::Unfinished => return Loaded::Unfinished,
+            };
         }
         // A rewind hides events in the middle of the history.
         if !record.hidden.is_empty() {
             past = PastEvents { blocks: Vec::new(), events: past.into_events() };
             read::hide_events(&mut past.events, record);
         }
-        (past.encoded_len() <= limit).then_some(past)
+        if past.encoded_len() <= limit { Loaded::Whole(past) } else { Loaded::TooLarge }
     }
 
+    /// `read` returns the stored events from an index on, up to about a number of bytes.
     fn load_blocks(
         &self,
-        view: &dyn View,
         at: &InstanceKey,
-        record: &InstanceRecord,
+        generation: u64,
+        end: u32,
         limit: usize,
-    ) -> Option<Vec<Bytes>> {
-        let (generation, end) = (record.generation, record.history_events);
-        let (mut blocks, mut next) = self.blocks(at, generation, end).unwrap_or_default();
-        let mut bytes: usize = blocks.iter().map(Bytes::len).sum();
+        progress: &Progress,
+        read: impl Fn(u32, u32) -> Vec<Bytes>,
+    ) -> Loaded<Vec<Bytes>> {
+        let loaded = &mut *progress.0.borrow_mut();
+        if loaded.generation != generation || !(1..=end).contains(&loaded.events) {
+            let (blocks, events) = self.blocks(at, generation, end).unwrap_or_default();
+            *loaded = Beginning { generation, blocks, events };
+        }
+        let mut bytes: usize = loaded.blocks.iter().map(Bytes::len).sum();
+        let mut stored_bytes = 0;
         while bytes <= limit {
-            let part = (limit - bytes).min(PART_BYTES) as u32;
-            let mut events = read::first_events_in(view, at, generation, next..end, part);
-            if events.is_empty() {
-                return Some(blocks);
+            if stored_bytes >= BYTES_PER_READ {
+                return Loaded::Unfinished;
             }
+            let mut events = read(loaded.events, (limit - bytes).min(PART_BYTES) as u32);
+            if events.is_empty() {
+                return Loaded::Whole(loaded.blocks.clone());
+            }
+            stored_bytes += encoded_events_len(&events);
             let omitted_bytes = omit_inputs(&mut events);
-            self.append(at, generation, next, &events, omitted_bytes);
-            next += events.len() as u32;
+            self.append(at, generation, loaded.events, &events, omitted_bytes);
+            loaded.events += events.len() as u32;
             // The events share the memory of their rows, which still have the inputs.
             let mut block = Vec::with_capacity(encoded_events_len(&events));
             encode_events(&events, &mut block);
             bytes += block.len();
-            blocks.push(block.into());
+            loaded.blocks.push(block.into());
         }
-        None
+        Loaded::TooLarge
     }
 
     /// Returns the blocks of a history and the number of their events, unless that number is above `end`.
@@ -333,6 +373,31 @@ mod tests {
         assert_eq!(["b", "d"].map(cached_after_append), [10, 0]);
         cache.remove_unused();
         assert_eq!(["d", "c", "b"].map(cached_after_append), [10, 0, 10]);
+    }
+
+    #[test]
+    fn a_large_history_is_loaded_in_several_reads_also_if_the_cache_is_full() {
+        let stored: Vec<_> = (0..40).map(|index| Bytes::from(vec![index; PART_BYTES])).collect();
+        for capacity in [0, 1 << 20, 1 << 30] {
+            let (cache, at) = (HistoryCache::new(capacity), InstanceKey::new(1, "a"));
+            let (progress, indices) = (Progress::default(), RefCell::new(Vec::new()));
+            let load = |generation| {
+                let read = |from: u32, _| {
+                    indices.borrow_mut().push(from);
+                    stored.get(from as usize).cloned().into_iter().collect()
+                };
+                let loaded = cache.load_blocks(&at, generation, 40, usize::MAX, &progress, read);
+                (loaded, indices.take())
+            };
+            assert!(matches!(load(1), (Loaded::Unfinished, read) if read == Vec::from_iter(0..16)));
+            // The orchestration has continued as new between two reads.
+            assert!(matches!(load(2), (Loaded::Unfinished, read) if read == Vec::from_iter(0..16)));
+            assert!(
+                matches!(load(2), (Loaded::Unfinished, read) if read == Vec::from_iter(16..32))
+            );
+            let (Loaded::Whole(blocks), _) = load(2) else { panic!("the rest fits into one read") };
+            assert!(PastEvents { blocks, events: Vec::new() }.into_events() == stored);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use durahub_proto::wire::work_item::Request;
 use prost::Message as _;
 
 use crate::dispatch::gathering::Gathering;
-use crate::dispatch::history_cache::{HistoryCache, PastEvents};
+use crate::dispatch::history_cache::{HistoryCache, Loaded, PastEvents, Progress};
 use crate::dispatch::history_size::largest_part;
 use crate::dispatch::outgoing_item::{OutgoingItem, encoded_events_len};
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
@@ -42,6 +42,8 @@ pub(crate) enum ReadItem {
     /// It lets the item wait for this time.
     Postponed(Duration),
     TooLarge(TooLargeItem),
+    /// It releases the rows, and then reads the item again, to load the rest of a large history.
+    Unfinished,
     /// It proposes this command instead, because the orchestration may no longer want the item.
     Withdrawn(Box<Command>),
 }
@@ -79,6 +81,7 @@ pub(crate) struct ItemOptions<'a> {
     /// Time at which the item became ready, in nanoseconds since the Unix epoch.
     pub(crate) since: i64,
     pub(crate) histories: &'a HistoryCache,
+    pub(crate) progress: &'a Progress,
     /// The last turn of the orchestration that the worker has in memory.
     pub(crate) session: Option<&'a KeptTurn>,
     /// The value of `limits.max_history_events`.
@@ -122,14 +125,18 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
     }
     let threshold = options.stream_history_above.filter(|_| !options.prefers_whole_turns);
     let history_limit = threshold.map_or(room, |it| it.min(room));
-    if let Some(past) = options.histories.load(view, &at, &record, history_limit) {
-        let rest = room - past.encoded_len();
-        if encoded_events_len(&turn.new_events) <= rest {
-            return Some(ready_turn(at, turn, &record, History::Included(past)));
+    match options.histories.load(view, &at, &record, history_limit, options.progress) {
+        Loaded::Whole(past) => {
+            let rest = room - past.encoded_len();
+            if encoded_events_len(&turn.new_events) <= rest {
+                return Some(ready_turn(at, turn, &record, History::Included(past)));
+            }
+            if let Ok((shorter, _)) = read_new_events(view, &at, options, rest)? {
+                return Some(ready_turn(at, shorter, &record, History::Included(past)));
+            }
         }
-        if let Ok((shorter, _)) = read_new_events(view, &at, options, rest)? {
-            return Some(ready_turn(at, shorter, &record, History::Included(past)));
-        }
+        Loaded::TooLarge => {}
+        Loaded::Unfinished => return Some(ReadItem::Unfinished),
     }
     match options.stream_history_above {
         Some(_) => Some(ready_turn(at, turn, &record, History::Streamed)),
@@ -176,7 +183,8 @@ fn too_large_turn(
     // The failure takes only that event from the inbox, so that the instance keeps the others for a repair.
     let first_bytes = read_new_events(view, at, options, 0)?.err().map_or(0, |first| first.bytes);
     let (turn, record) = read_new_events(view, at, options, first_bytes as usize)?.ok()?;
-    let past = options.histories.load(view, at, &record, usize::MAX)?;
+    let loaded = options.histories.load(view, at, &record, usize::MAX, options.progress);
+    let Loaded::Whole(past) = loaded else { return Some(ReadItem::Unfinished) };
     let bytes = past.encoded_len() + encoded_events_len(&turn.new_events) + TURN_OVERHEAD;
     let limit = options.limit;
     let reason = format!(

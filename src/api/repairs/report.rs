@@ -286,8 +286,8 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
     }
     if let Some(instances) = first_and_count(plan.without_steps.iter()) {
         texts.push(format!(
-            "no step of {instances} runs again, only the orchestrator, so this helps only if its code was fixed; if a step has \
-             returned a wrong result, that step must run again"
+            "no step of {instances} runs again, only the orchestrator, so this helps only if its code was fixed or a limit was \
+             raised; if a step has returned a wrong result, that step must run again"
         ));
     }
     if !plan.handled_failures.is_empty() {

@@ -10,6 +10,7 @@ use prost::Message as _;
 
 use super::Dispatcher;
 use crate::dispatch::hidden_tokens;
+use crate::dispatch::history_cache::Progress;
 use crate::dispatch::limits::LimitedWork;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
@@ -36,6 +37,16 @@ impl Dispatcher {
         to: Assignment,
         expected: Option<&ExpectedEvent>,
     ) -> Result<(), HeldBack> {
+        self.continue_item(hub, to, expected, &Progress::default())
+    }
+
+    fn continue_item(
+        self: &Arc<Self>,
+        hub: HubId,
+        to: Assignment,
+        expected: Option<&ExpectedEvent>,
+        progress: &Progress,
+    ) -> Result<(), HeldBack> {
         let partition = self.partitions.of(hub, to.key.instance());
         // Without a quorum, a lease expires although a gateway keeps its result.
         let may_have_result = to.has_expired && self.terms.has_recently_lacked_quorum(partition);
@@ -43,7 +54,7 @@ impl Dispatcher {
             self.end_delivery(hub, &to, Cause::DEFERRED);
             return Ok(());
         }
-        let options = self.item_options(&to, expected);
+        let options = self.item_options(&to, expected, progress);
         let limits = self.limiter.limits_of(hub);
         let found = partition.try_read_stale(|rows| {
             // The queue learns of a freeze a moment after the partition.
@@ -63,6 +74,7 @@ impl Dispatcher {
         match item {
             None => self.end_delivery(hub, &to, Cause::Done),
             Some(ReadItem::Postponed(time)) => self.end_delivery(hub, &to, Cause::Postponed(time)),
+            Some(ReadItem::Unfinished) => return self.continue_item(hub, to, expected, progress),
             Some(ReadItem::TooLarge(item)) => self.handle_too_large(hub, to, item),
             Some(ReadItem::Withdrawn(command)) => {
                 tokio::spawn(self.clone().end_without_worker(hub, to, *command));
@@ -100,6 +112,7 @@ impl Dispatcher {
         &'a self,
         to: &'a Assignment,
         expected: Option<&'a ExpectedEvent>,
+        progress: &'a Progress,
     ) -> ItemOptions<'a> {
         let limits = self.policy.get().limits;
         ItemOptions {
@@ -110,6 +123,7 @@ impl Dispatcher {
             operations: to.operations,
             since: to.since.0,
             histories: &self.histories,
+            progress,
             session: to.session.as_deref(),
             stream_history_above: to.format.streams_history.then_some(self.stream_history_above),
             prefers_whole_turns: to.format.prefers_whole_turns,
