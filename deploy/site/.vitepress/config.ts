@@ -7,17 +7,21 @@ import { adaptMarkdown, asIndex, PAGES } from "./markdown";
 /** Pages for maintainers would bury the answers for users. */
 const NOT_SEARCHED = /^(docs\/internals|proto|benches|ARCHITECTURE|CONTRIBUTING|CHANGELOG)/;
 
-/** The index of the manual is also the navigation: each heading is a group, and each list item begins with a page. */
+/**
+ * The index of the manual is also the navigation. Each heading or `<summary>` above a list is a group, and each list item begins
+ * with a page. As in the index, only the first group is unfolded.
+ */
 function sidebar(): DefaultTheme.SidebarItem[] {
-  const sections = readFileSync(`${PAGES}/docs/README.md`, "utf8").split(/^## /m).slice(1);
-  return sections.map((section, index) => ({
-    text: section.slice(0, section.indexOf("\n")),
-    collapsed: index > 2,
-    items: [...section.matchAll(/^- \[(.+?)\]\((.+?)\)/gm)].map(([, text, page]) => ({
+  const sections = readFileSync(`${PAGES}/docs/README.md`, "utf8").split(/^## |^<details><summary>/m).slice(1);
+  const groups = sections.map((section, index) => ({
+    text: section.slice(0, section.search(/<\/summary>|\n/)),
+    collapsed: index > 0,
+    items: [...section.matchAll(/^(?:-|\d+\.) \[(.+?)\]\((.+?)\)/gm)].map(([, text, page]) => ({
       text,
       link: posix.join("/docs", asIndex(page)),
     })),
   }));
+  return groups.filter((group) => group.items.length > 0);
 }
 
 export default defineConfig({

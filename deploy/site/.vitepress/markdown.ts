@@ -29,11 +29,16 @@ export function adaptMarkdown(markdown: MarkdownRenderer): void {
   rules.code_inline = (tokens, index) => `<code v-pre>${escapeHtml(tokens[index].content)}</code>`;
 }
 
-/** Adjacent `<details>` become tabs. All groups share one key, so a reader chooses a language only once. */
+/**
+ * Adjacent `<details>` become tabs if the first one is open. All groups share one key, so a reader chooses a language only once.
+ * Other `<details>` stay folded.
+ */
 function withTabs(source: string): string {
+  const openGroup = /^<details open>.*?^<\/details>$(?!\n<details>)/gms;
   return source
-    .replace(/^<\/details>\n<details><summary>(.+)<\/summary>$/gm, "== $1")
+    .replace(openGroup, (group) => group.replace(/^<\/details>\n<details><summary>(.+)<\/summary>$/gm, "== $1"))
     .replace(/^<details open><summary>(.+)<\/summary>$/gm, ":::tabs key:language\n== $1")
+    .replace(/^<details><summary>(.+)<\/summary>$/gm, "::: details $1")
     .replace(/^<\/details>$/gm, ":::");
 }
 

@@ -86,11 +86,26 @@ test("the search leads to the answer", browse(async (page) => {
   }
 }));
 
+test("the index and the navigation show ten pages, and fold the others", browse(async (page) => {
+  await open(page, "docs/");
+  const [index, navigation] = [page.getByRole("main"), page.locator(".VPSidebar")];
+  const tenPages = await index.locator("ol a").allInnerTexts();
+  assert.equal(tenPages.length, 10);
+  assert.deepEqual(await navigation.getByRole("link").allInnerTexts(), tenPages);
+  assert.equal(await navigation.locator("a").count(), await index.locator("li a").count());
+
+  const saga = index.getByRole("link", { name: "Saga", exact: true });
+  assert.ok(await saga.isHidden());
+  await index.getByText("Patterns", { exact: true }).click();
+  await saga.waitFor();
+}));
+
 test("a reader chooses a language once", browse(async (page) => {
   await open(page, "docs/tutorial.html");
   await page.getByRole("tab", { name: "Java" }).first().click();
   await page.getByText("mvn test").waitFor();
   assert.doesNotMatch(await page.getByRole("main").innerText(), /pytest/);
+  await page.locator(".VPSidebar").getByText("Patterns", { exact: true }).click();
   await page.getByRole("link", { name: "Saga", exact: true }).click();
   await page.getByText("static void trip").waitFor();
   await page.reload();
