@@ -12,6 +12,7 @@ mod effects;
 mod examples;
 mod holds;
 mod manual;
+mod pytest;
 mod repairs;
 mod scheduling;
 mod sdk;

@@ -14,14 +14,6 @@ use parking_lot::Mutex;
 /// installation downloads packages.
 pub(crate) const PROGRAM_LIMIT: Duration = Duration::from_secs(600);
 
-pub(crate) fn skipped() -> bool {
-    let skipped = std::env::var_os("DURAHUB_SKIP_SDK").is_some_and(|value| value == "1");
-    if skipped {
-        eprintln!("skipped: DURAHUB_SKIP_SDK=1");
-    }
-    skipped
-}
-
 /// An SDK with its programs and its interpreter.
 pub(crate) struct Sdk {
     pub(crate) name: &'static str,

@@ -2,14 +2,10 @@
 //!
 //! Each test runs one file `tests/tools/dashboard/NAME.test.mjs` with node, because the driver of the browser is a node
 //! package. The tools are installed into `target/sdk`. Without node, python3 or Chromium these tests fail.
-//! `DURAHUB_SKIP_SDK=1` skips them.
 
 use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 fn run(name: &str) {
-    if crate::sdks::skipped() {
-        return;
-    }
     let node = Sdk::javascript().dashboard_tools("browser");
     for tools in
         [&node, &Sdk::python(), &Sdk::javascript(), &Sdk::python().dashboard_tools("schemathesis")]

@@ -1,7 +1,7 @@
 //! The Python tools of the tests. They are installed once into `target/sdk/deploy`, in the versions of
 //! `requirements.txt`.
 //!
-//! Without python3 the tests that need the tools fail. `DURAHUB_SKIP_DEPLOY=1` skips these tests.
+//! Without python3 the tests that need the tools fail.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,12 +13,7 @@ use harness::wait::output_time;
 const TOOL_LIMIT: Duration = Duration::from_secs(600);
 
 /// Runs a script of `tests/tools/deploy`. The test fails with the output of the script if the script fails.
-#[allow(clippy::print_stderr)] // a skipped test must be visible
 pub(crate) fn run(script: &str, args: &[&str]) {
-    if std::env::var_os("DURAHUB_SKIP_DEPLOY").is_some_and(|value| value == "1") {
-        eprintln!("skipped: DURAHUB_SKIP_DEPLOY=1");
-        return;
-    }
     let home = crate::sdks::install("deploy");
     let mut command = Command::new(home.join("bin/python"));
     command.arg(sources().join(script)).args(args).env("PYTHONDONTWRITEBYTECODE", "1");

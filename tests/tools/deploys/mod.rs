@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use crate::workers::processes::Workers;
 
 async fn deploy(workers: &mut Workers, sdk: &Sdk, version: &str, endpoint: &str) -> usize {
@@ -83,9 +83,6 @@ async fn wait_until_validated(client: &Client, id: &str) {
 }
 
 async fn bad_deploy(sdk: Sdk) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let server = TestServer::start().await;
     let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
@@ -149,9 +146,6 @@ async fn bad_deploy(sdk: Sdk) {
 
 /// R4.26, R4.27.
 async fn throwing_deploy(sdk: Sdk) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let server = TestServer::start().await;
     let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
@@ -179,9 +173,6 @@ async fn throwing_deploy(sdk: Sdk) {
 /// R4.27.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_step_whose_retry_timeout_has_passed_is_not_held() {
-    if skipped() {
-        return;
-    }
     let server = TestServer::start().await;
     let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
     assert_eq!(run(&server, "hub set default --on-nondeterminism hold").await.0, 0);

@@ -17,7 +17,7 @@ use harness::TestServer;
 use harness::nodes::Cluster;
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, provider_worker, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk, provider_worker};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -36,11 +36,9 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
 
 /// `kind` is `races` or `hidden-ends`. This script has its own worker.
 async fn run_races(kind: &str, default_seeds: Range<u32>) {
-    if !skipped() {
-        let sdk = Sdk::python();
-        sdk.install();
-        run_script(sdk.command("../../effects/race_run.py"), kind, default_seeds, None).await;
-    }
+    let sdk = Sdk::python();
+    sdk.install();
+    run_script(sdk.command("../../effects/race_run.py"), kind, default_seeds, None).await;
 }
 
 fn seeds(default_seeds: Range<u32>) -> Range<u32> {
@@ -94,10 +92,8 @@ async fn run_script(
 }
 
 async fn run_with_sdk(kind: &str, sdk: Sdk, worker: &str, seeds: Range<u32>) {
-    if !skipped() {
-        sdk.install();
-        run_programs(kind, sdk.command(Path::new("../../effects").join(worker)), seeds).await;
-    }
+    sdk.install();
+    run_programs(kind, sdk.command(Path::new("../../effects").join(worker)), seeds).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,9 +108,7 @@ async fn javascript() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn provider() {
-    if !skipped() {
-        run_programs("repairs", provider_worker(), 80..120).await;
-    }
+    run_programs("repairs", provider_worker(), 80..120).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,9 +123,7 @@ async fn cancels_javascript() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cancels_provider() {
-    if !skipped() {
-        run_programs("cancels", provider_worker(), 48..72).await;
-    }
+    run_programs("cancels", provider_worker(), 48..72).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,9 +169,6 @@ async fn holds_in_subscriptions() {
 /// This script starts its own servers.
 #[test]
 fn holds_across_restores() {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     let worker = sdk.command("../../effects/subscription_worker.py");

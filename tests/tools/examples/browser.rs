@@ -2,12 +2,9 @@
 
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 fn run(name: &str) {
-    if skipped() {
-        return;
-    }
     let node = Sdk::javascript().dashboard_tools("browser");
     node.install();
     Sdk::python().install();

@@ -8,13 +8,9 @@ use harness::wait::{output, until};
 use serde_json::json;
 
 use super::http_page::start_app;
-use crate::sdks::skipped;
 
 #[tokio::test]
 async fn the_shop_refunds_the_payment() {
-    if skipped() {
-        return;
-    }
     let server = TestServer::start().await;
     let (_app, shop) = start_app("examples.shop", &server).await;
     let ask_shop = |method: &str, path: &str, body: &str| {

@@ -8,7 +8,7 @@ use harness::TestServer;
 use harness::wait::{output_time, until};
 
 use super::python;
-use crate::sdks::{PROGRAM_LIMIT, skipped};
+use crate::sdks::PROGRAM_LIMIT;
 
 const PAGE: &str = concat!(
     include_str!("../../../docs/http.md"),
@@ -44,9 +44,6 @@ pub(super) async fn start_app(
 
 #[tokio::test]
 async fn the_commands_print_what_the_page_says() {
-    if skipped() {
-        return;
-    }
     let server = TestServer::start().await;
     let (grpc, http) = (server.addresses.grpc.to_string(), server.addresses.http.to_string());
     let (_shop, shop) = start_app("examples.shop", &server).await;

@@ -5,7 +5,7 @@ use std::process::Output;
 use harness::wait::output_time;
 
 use super::python;
-use crate::sdks::{PROGRAM_LIMIT, skipped};
+use crate::sdks::PROGRAM_LIMIT;
 
 fn play(nodes: usize, flags: &[&str]) -> Output {
     let mut command = python("tests.tools.examples.run");
@@ -25,10 +25,8 @@ fn play(nodes: usize, flags: &[&str]) -> Output {
 }
 
 fn assert_passes(nodes: usize, flags: &[&str]) {
-    if !skipped() {
-        let output = play(nodes, flags);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    let output = play(nodes, flags);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -48,9 +46,6 @@ fn three_nodes() {
 
 #[test]
 fn naive_shop_breaks_the_rules() {
-    if skipped() {
-        return;
-    }
     let flags = ["--ephemeral", "--orders=200", "--shop=tests.tools.examples.naive_shop"];
     let output = play(1, &flags);
     let problems = String::from_utf8_lossy(&output.stderr);

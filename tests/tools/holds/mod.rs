@@ -2,11 +2,8 @@
 //!
 //! Each test runs one file with pytest. `hold_rig.py` extends the rig of the module `repairs`.
 
-use std::process::Command;
-
-use harness::wait::output_time;
-
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::pytest;
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 /// Runs a file that needs only the Python SDK.
 fn run(topic: &str) {
@@ -14,25 +11,10 @@ fn run(topic: &str) {
 }
 
 fn run_with(topic: &str, other_sdks: &[Sdk]) {
-    if skipped() {
-        return;
-    }
     let python = Sdk::python();
     python.install();
     other_sdks.iter().for_each(Sdk::install);
-    let addresses: Vec<_> = (0..9).map(|_| harness::ports::free().to_string()).collect();
-    let mut pytest = Command::new(python.home().join("bin/python3"));
-    pytest.args(["-m", "pytest", "-p", "no:cacheprovider", "--quiet", "--tb=short"]);
-    pytest.arg(harness::project(&format!("tests/tools/holds/test_{topic}.py")));
-    pytest.env("DURAHUB", harness::binary()).env("no_proxy", "*");
-    pytest.env("SDKS", python.home().parent().unwrap()).env("ADDRESSES", addresses.join(" "));
-    let ended = output_time(PROGRAM_LIMIT, pytest.env("PYTHONDONTWRITEBYTECODE", "1")).unwrap();
-    assert!(
-        ended.status.success(),
-        "{}{}",
-        String::from_utf8_lossy(&ended.stdout),
-        String::from_utf8_lossy(&ended.stderr)
-    );
+    pytest::expect_success(PROGRAM_LIMIT, &mut pytest::file(&python.home(), "holds", topic));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::process::Command;
 use harness::security::Ca;
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 fn run(mut command: Command) {
     let output = output_time(PROGRAM_LIMIT, &mut command).unwrap();
@@ -14,9 +14,6 @@ fn run(mut command: Command) {
 }
 
 fn follow_pages(language: &str) {
-    if skipped() {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let ca = Ca::new("manual");
     let pair = ca.issue(folder.path(), "server", &["localhost"], "server");
@@ -54,9 +51,6 @@ fn go() {
 
 #[test]
 fn site() {
-    if skipped() {
-        return;
-    }
     let node = Sdk::javascript().dashboard_tools("browser");
     node.install();
     let mut command = node.command("../manual/site.test.mjs");

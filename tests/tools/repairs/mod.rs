@@ -2,32 +2,16 @@
 //!
 //! Each test runs one file with pytest. `rig.py` gives each of its functions a server and a ledger of effects.
 
-use std::process::Command;
-
-use harness::wait::output_time;
-
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::pytest;
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 fn run(topic: &str) {
-    if skipped() {
-        return;
-    }
     let (python, javascript) = (Sdk::python(), Sdk::javascript());
     python.install();
     javascript.install();
-    let mut pytest = Command::new(python.home().join("bin/python3"));
-    pytest.args(["-m", "pytest", "-p", "no:cacheprovider", "--quiet", "--tb=short"]);
-    pytest.arg(harness::project(&format!("tests/tools/repairs/test_{topic}.py")));
-    pytest.env("DURAHUB", harness::binary()).env("no_proxy", "*");
+    let mut command = pytest::file(&python.home(), "repairs", topic);
     // node searches the SDK in the working directory.
-    pytest.env("PYTHONDONTWRITEBYTECODE", "1").current_dir(javascript.home());
-    let ended = output_time(PROGRAM_LIMIT, &mut pytest).unwrap();
-    assert!(
-        ended.status.success(),
-        "{}{}",
-        String::from_utf8_lossy(&ended.stdout),
-        String::from_utf8_lossy(&ended.stderr)
-    );
+    pytest::expect_success(PROGRAM_LIMIT, command.current_dir(javascript.home()));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::scheduling::application::{Application, Charge, most_concurrent};
 use crate::scheduling::command::Operator;
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::wait::until_time;
 
@@ -114,9 +114,6 @@ async fn wait_for_progress(workloads: &[Workload]) {
 
 #[tokio::test]
 async fn each_time_runs_once_and_no_limit_is_exceeded() {
-    if skipped() {
-        return;
-    }
     let sdks = [Sdk::python(), Sdk::javascript()];
     sdks.iter().for_each(Sdk::install);
     let mut cluster = Cluster::start_balanced().await;
@@ -164,9 +161,6 @@ async fn restarted_nodes_change_limits_and_schedules_while_another_node_is_down(
 
 #[tokio::test]
 async fn a_restored_backup_continues_its_schedules_and_keeps_its_limits() {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     let options = ClusterOptions { members: 1, ..ClusterOptions::default() };

@@ -4,27 +4,21 @@
 //! - [`schedules`], [`limits`], [`priorities`], [`time`]: each feature on one node;
 //! - [`faults`]: schedules and limits after killed leaders, restarts and a restore;
 //! - [`readme`]: the examples of the manual.
-//!
-//! `DURAHUB_SKIP_SDK=1` skips these tests.
 
 /// Runs each named function as a test with each of the two SDKs.
 macro_rules! with_both_sdks {
     ($($test:ident),*) => {$(
         mod $test {
-            use crate::sdks::{Sdk, skipped};
+            use crate::sdks::{Sdk};
 
             #[tokio::test]
             async fn python() {
-                if !skipped() {
-                    super::$test(Sdk::python()).await;
-                }
+                super::$test(Sdk::python()).await;
             }
 
             #[tokio::test]
             async fn javascript() {
-                if !skipped() {
-                    super::$test(Sdk::javascript()).await;
-                }
+                super::$test(Sdk::javascript()).await;
             }
         }
     )*};

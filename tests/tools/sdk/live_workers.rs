@@ -1,16 +1,13 @@
 //! Work of a healthy worker of the Python SDK runs once, and one bad item fails alone. Each program has its own server.
 
 use super::suite::{Nodes, Server, execute};
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use harness::wait::blocking;
 
 /// The server logs this line when an entity batch outlasts its lease.
 const SLOW_BATCH: &str = "takes longer than limits.entity_lease";
 
 fn run(program: &str, args: &[&str], expected_log: Option<&str>) {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     let server = Server::alone(&[&["--ephemeral"], args].concat());

@@ -4,7 +4,7 @@
 //! lists them. The SDKs are installed into `target/sdk`, in the versions of `requirements.txt`, `package-lock.json`,
 //! `pom.xml`, `go.mod` and `Programs.csproj`. They are installed again only if these files or the compiled programs change.
 //!
-//! Without python3, node, a JDK, mvn, go or dotnet these tests fail. `DURAHUB_SKIP_SDK=1` skips them.
+//! Without python3, node, a JDK, mvn, go or dotnet these tests fail.
 //!
 //! Some programs run a second time over TLS, with a token from a credential of the SDK.
 //!

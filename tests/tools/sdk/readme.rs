@@ -12,13 +12,10 @@ use harness::wait::{until_time, within_time};
 use tokio::io::AsyncWriteExt as _;
 
 use super::suite::{Server, execute};
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn order_of_the_readme_survives_a_killed_server() {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     let mut server = TestServer::start().await;
@@ -86,9 +83,6 @@ pub(crate) fn save_program(program: &str, endpoint: &str, file: &Path) {
 
 /// Runs the greeting in the language of the SDK.
 fn run(sdk: &Sdk, file: &str, expected: &str) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let program = code_block("docs/sdks.md", &sdk.name.replace("dotnet", "csharp"));
     let server = Server::alone(&[]);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::suite::{Server, run_on};
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use harness::security;
 
 /// A server with TLS and authentication by token, and the environment variables that a program needs for it.
@@ -51,9 +51,6 @@ mod over_tls_with_a_token {
     use harness::wait::output;
 
     fn run(sdk: &Sdk, programs: &[&str]) {
-        if skipped() {
-            return;
-        }
         sdk.install();
         let secured = Secured::start();
         for program in programs {

@@ -6,7 +6,7 @@
 use std::{fs, thread};
 
 use super::suite::{Nodes, SERVER_KILLED, Server, execute};
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 use harness::wait::{blocking, until_time};
 
 #[test]
@@ -20,9 +20,6 @@ fn go() {
 }
 
 fn run(sdk: &Sdk) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let request = folder.path().join("restart");

@@ -9,7 +9,7 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc;
 
 use super::suite::start_cluster;
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use harness::nodes::Cluster;
 use harness::ports;
 use harness::wait::{blocking, received, until};
@@ -85,9 +85,6 @@ fn worker_connections(cluster: &Cluster) -> Vec<usize> {
 
 #[test]
 fn client_and_worker_continue_when_their_node_is_killed() {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     // A DNS name has no port, so all nodes must use the same one.

@@ -13,7 +13,7 @@ use harness::server::ServerOptions;
 use harness::wait::{blocking, output, output_time};
 use parking_lot::Mutex;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 /// The program that is not in the list below, because it needs its own server. `server_killed.rs` runs it.
 pub(crate) const SERVER_KILLED: &str = "server_killed";
@@ -94,9 +94,6 @@ fn hub(sdk: &str, program: &str) -> String {
 
 /// Runs one program. If it fails, the test shows its output and the end of the server's log.
 fn run(sdk: &Sdk, program: &str, has_three_nodes: bool) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     run_on(sdk, program, &Server::shared(has_three_nodes), &[]);
 }
@@ -118,9 +115,6 @@ pub(crate) fn execute(command: &mut Command) -> Output {
 
 /// Compares the programs of the script with the tests, because a program without a test would never run.
 fn check_list(sdk: &Sdk, tests: &[&str]) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let output = output(sdk.programs().arg("--list"));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

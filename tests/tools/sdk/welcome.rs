@@ -6,7 +6,7 @@ use std::process::{Child, Command};
 use harness::TestServer;
 use harness::wait::until_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 /// `go run` and `dotnet run` start the worker as a further process.
 struct ProcessGroup(Child);
@@ -20,9 +20,6 @@ impl Drop for ProcessGroup {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_worker_runs_the_first_orchestration() {
-    if skipped() {
-        return;
-    }
     for (sdk, language, file) in [
         (Sdk::dotnet(), "C%23", "worker.cs"),
         (Sdk::java(), "Java", "Worker.java"),

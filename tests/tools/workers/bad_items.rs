@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::faults::Worker;
 use super::processes::Workers;
 use super::{expect_completed, start_orders};
-use crate::sdks::skipped;
 
 async fn limit_activities(server: &TestServer, settings: Value) {
     let request = Request::new("PUT /limits/activity/*", settings);
@@ -87,9 +86,6 @@ async fn check_hanging_activity(worker: Worker) {
 /// The activities of three nodes wait for the threads of one worker, many times as long as their timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn activities_that_wait_in_a_python_worker_do_not_time_out() {
-    if skipped() {
-        return;
-    }
     let cluster = start_nodes(3).await;
     limit_activities(cluster.node(1), json!({ "timeoutMilliseconds": 3000 })).await;
     let mut workers = Workers::new("", None);

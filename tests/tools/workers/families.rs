@@ -5,12 +5,9 @@ use std::process::Command;
 use harness::ports;
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 fn repair(sdk: Sdk, worker: &str, orchestrator: &str) {
-    if skipped() {
-        return;
-    }
     sdk.install();
     let worker = sdk.command(format!("../../workers/families/{worker}"));
     let ports: Vec<_> = (0..9).map(|_| ports::free().port().to_string()).collect();

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::processes::Workers;
 use super::relay::Relay;
 use super::tokens::Issuer;
-use crate::sdks::{Sdk, provider_worker, skipped};
+use crate::sdks::{Sdk, provider_worker};
 
 const LOADS: [&str; 5] = ["load-0", "load-1", "load-2", "load-3", "load-4"];
 const TOKEN_SECONDS: u64 = 8;
@@ -290,9 +290,6 @@ impl Cell {
 }
 
 async fn check(worker: Worker, fault: Fault) {
-    if skipped() {
-        return;
-    }
     // An installation must not count for the time limits of a running cluster.
     worker.command();
     let mut cell = Cell::start(worker, fault).await;

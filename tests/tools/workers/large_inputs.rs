@@ -5,7 +5,6 @@ use serde_json::json;
 
 use super::faults::Worker;
 use super::processes::Workers;
-use crate::sdks::skipped;
 
 async fn connect(server: &TestServer, worker: Worker) -> Workers {
     let endpoint = server.addresses.grpc.to_string();
@@ -17,7 +16,7 @@ async fn connect(server: &TestServer, worker: Worker) -> Workers {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orchestration_that_continues_as_new_handles_100_waiting_events_of_50_kb() {
-    for worker in [Worker::Python, Worker::JavaScript].into_iter().filter(|_| !skipped()) {
+    for worker in [Worker::Python, Worker::JavaScript] {
         let server = TestServer::start().await;
         let client = server.client();
         client.start("a", "inbox", "[]").await;
@@ -36,9 +35,6 @@ async fn an_orchestration_that_continues_as_new_handles_100_waiting_events_of_50
 /// The row of a lock request has the longest key: it contains the id of the entity, and twice that of the orchestration.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_id_of_an_entity_can_have_256_characters_of_four_bytes() {
-    if skipped() {
-        return;
-    }
     let server = TestServer::start().await;
     let client = server.client();
     let key = |length: usize| json!("😀".repeat(length - "@agent@".len())).to_string();

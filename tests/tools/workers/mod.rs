@@ -1,15 +1,13 @@
 //! Workers of the real SDKs as separate processes, during rolling updates and faults.
 //!
-//! `DURAHUB_SKIP_SDK=1` skips these tests. Some of them need nginx or HAProxy.
+//! Some of these tests need nginx or HAProxy.
 
 /// Declares one test for each check.
 macro_rules! cases {
     ($($name:ident: $check:expr;)*) => {$(
         #[tokio::test(flavor = "multi_thread")]
         async fn $name() {
-            if !skipped() {
-                $check.await;
-            }
+            $check.await;
         }
     )*};
 }
@@ -29,7 +27,7 @@ mod tokens;
 
 use std::time::Duration;
 
-use crate::sdks::{Sdk, skipped};
+use crate::sdks::Sdk;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::wait::until_time;
 use harness::{Client, TestServer};
@@ -86,19 +84,15 @@ async fn rolling_update(client: &Client, mut workers: Workers) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_update_runs_no_activity_twice() {
-    if !skipped() {
-        let cluster = cluster_with(&[]).await;
-        rolling_update(&cluster.client(1), Workers::new(&cluster.grpc(2), None)).await;
-    }
+    let cluster = cluster_with(&[]).await;
+    rolling_update(&cluster.client(1), Workers::new(&cluster.grpc(2), None)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_update_behind_nginx_runs_no_activity_twice() {
-    if !skipped() {
-        let cluster = cluster_with(&["--proxy-grace=30s"]).await;
-        let nginx = nginx_before(&cluster);
-        rolling_update(&cluster.client(1), Workers::new(&nginx.address, None)).await;
-    }
+    let cluster = cluster_with(&["--proxy-grace=30s"]).await;
+    let nginx = nginx_before(&cluster);
+    rolling_update(&cluster.client(1), Workers::new(&nginx.address, None)).await;
 }
 
 async fn rolling_update_with_short_tokens(is_behind_nginx: bool) {
@@ -115,24 +109,17 @@ async fn rolling_update_with_short_tokens(is_behind_nginx: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_update_with_tokens_of_eight_seconds_runs_no_activity_twice() {
-    if !skipped() {
-        rolling_update_with_short_tokens(false).await;
-    }
+    rolling_update_with_short_tokens(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_update_behind_nginx_with_tokens_of_eight_seconds_runs_no_activity_twice() {
-    if !skipped() {
-        rolling_update_with_short_tokens(true).await;
-    }
+    rolling_update_with_short_tokens(true).await;
 }
 
 /// nginx sends results to a node that does not carry the stream. This node freezes and is killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn results_that_are_lost_with_a_node_behind_nginx_stall_no_orchestration() {
-    if skipped() {
-        return;
-    }
     let mut cluster = cluster_with(&["--proxy-grace=30s", "--overdue-after=2s"]).await;
     let nginx = nginx_before(&cluster);
     let mut workers = Workers::new(&nginx.address, None);
@@ -151,9 +138,6 @@ async fn results_that_are_lost_with_a_node_behind_nginx_stall_no_orchestration()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn javascript_activity_that_blocks_its_process_runs_once() {
-    if skipped() {
-        return;
-    }
     let server = TestServer::start().await;
     let mut workers = Workers::new(&server.addresses.grpc.to_string(), None);
     workers.start(&Sdk::javascript()).await;

@@ -9,7 +9,7 @@ use super::cluster_with;
 use super::faults::Worker;
 use super::processes::Workers;
 use crate::sdk::readme::{code_block, save_program};
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 cases! {
     typescript_completes_orders_with_go_and_java: three_services();

@@ -3,7 +3,7 @@
 use harness::ports;
 use harness::wait::output_time;
 
-use crate::sdks::{PROGRAM_LIMIT, Sdk, skipped};
+use crate::sdks::{PROGRAM_LIMIT, Sdk};
 
 #[test]
 fn nginx_passes_long_waits_and_large_turns_after_a_node_is_killed() {
@@ -16,9 +16,6 @@ fn haproxy_passes_long_waits_and_large_turns_after_a_node_is_killed() {
 }
 
 fn run(proxy: &str) {
-    if skipped() {
-        return;
-    }
     let sdk = Sdk::python();
     sdk.install();
     let mut command = sdk.command("../../workers/proxies.py");

@@ -6,7 +6,7 @@ use harness::TestServer;
 use harness::wait::output_time;
 
 use super::faults::Worker;
-use crate::sdks::{PROGRAM_LIMIT, skipped};
+use crate::sdks::PROGRAM_LIMIT;
 
 async fn retry_payouts(worker: Worker, sdk: &str) {
     let worker = worker.command();

@@ -12,7 +12,6 @@ use serde_json::json;
 
 use super::faults::Worker;
 use super::processes::Workers;
-use crate::sdks::skipped;
 
 /// The id of each saga, and the activity during which it is cancelled.
 const POINTS: [(&str, Option<&str>); 6] = [
