@@ -8,9 +8,10 @@ use durahub_cluster::backup::restore::{Restore, RestorePoint};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
+use super::running::drain;
 use super::scheduler::{Scheduler, SchedulerInputs};
 use super::settings::configure_pressure;
-use super::{TaskHubs, drain, node_settings};
+use super::{TaskHubs, node_settings};
 use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
 use crate::api::PortState;
 use crate::backup::repartition;
