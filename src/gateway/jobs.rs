@@ -6,7 +6,7 @@ use tonic::{Request, Status};
 
 use super::RpcResult;
 use super::own_services::{OwnServices, parse_json};
-use crate::api::changes::Change;
+use crate::api::changes::ChangeJob;
 use crate::api::model::{Items, JobRequest, JobState};
 use crate::auth::AuditSubject;
 
@@ -56,7 +56,7 @@ impl JobService for OwnServices {
             _ => return Err(Status::invalid_argument("action: write one of pause, resume, stop")),
         };
         let (hub, _, reservation) =
-            self.apply(request, |_| Ok(Change::JobState { number, state })).await?;
+            self.apply(request, |_| Ok(ChangeJob { number, state })).await?;
         self.respond_with_json(&reservation, hub.job(number)).await
     }
 }

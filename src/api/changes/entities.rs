@@ -1,6 +1,6 @@
 //! Operations on entities.
 
-use durahub_proto::{Text, own};
+use durahub_proto::{Text, own, wire};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -8,8 +8,9 @@ use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
+use crate::api::actions::PurgeOptions;
 use crate::api::instances::keyed_requests::IdempotencyKey;
-use crate::api::model::Time;
+use crate::api::model::{SCHEDULE_PREFIX, ScheduleChange, Time};
 use crate::input::payload;
 
 /// A call of an entity.
@@ -61,6 +62,88 @@ impl Operation for CallEntity {
         let input = self.request.input.map(Text::from);
         let call = actor.api.call_entity(hub, &self.id, self.operation, input, self.key);
         Ok(Done::new(QueuedCall { call_id: call.boxed().await? }))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct SignalEntity {
+    pub(crate) id: String,
+    pub(crate) operation: String,
+    pub(crate) request: SignalRequest,
+    /// The entity ignores a second signal with the same id, unless it is empty.
+    pub(crate) request_id: String,
+}
+
+impl Operation for SignalEntity {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::SignalEntity, self.id.clone())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        input_warnings(&self.request.input)
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let signal = wire::SignalEntityRequest {
+            instance_id: self.id,
+            name: self.operation,
+            input: self.request.input.map(Text::from),
+            request_id: self.request_id,
+            scheduled_time: self.request.scheduled_at.map(Into::into),
+            ..Default::default()
+        };
+        actor.api.signal_entity(actor.view().await?.id, signal, None).await?;
+        Ok(Done::new(()))
+    }
+}
+
+/// A schedule of the SDKs is an entity.
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeSdkSchedule {
+    pub(crate) id: String,
+    pub(crate) change: ScheduleChange,
+}
+
+impl Operation for ChangeSdkSchedule {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::SignalEntity, self.id.clone())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let hub = actor.view().await?;
+        for operation in hub.schedule_operations(&self.id, self.change).await? {
+            let signal = wire::SignalEntityRequest {
+                instance_id: format!("{SCHEDULE_PREFIX}{}", self.id),
+                name: operation.to_owned(),
+                ..Default::default()
+            };
+            actor.api.signal_entity(hub.id, signal, None).await?;
+        }
+        Ok(Done::new(()))
+    }
+}
+
+pub(crate) struct PurgeEntity {
+    pub(crate) id: String,
+}
+
+impl Operation for PurgeEntity {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::PurgeInstances, self.id.clone())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let hub = actor.view().await?;
+        let stored_id = hub.entity(&self.id).await?.entity.entity_id;
+        let request = PurgeOptions { recursive: false }.into_wire(stored_id);
+        actor.api.purge(hub.id, request, None).boxed().await?;
+        Ok(Done::new(()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Operations on orchestrations, steps, schedules and jobs that have a result.
+//! Operations on orchestrations, steps, schedules and jobs.
 
 use durahub_proto::own;
 use serde::Serialize;
@@ -15,7 +15,8 @@ use crate::api::instances::starts::{
     EventRequest, StartRequest, StartedInstance, send_event, start,
 };
 use crate::api::model::{
-    AddedRuns, CreatedJob, JobRequest, RepairReport, SentEvent, ServerScheduleChange, StepRequest,
+    AddedRuns, CreatedJob, JobRequest, JobState, RepairReport, SentEvent, ServerScheduleChange,
+    StepRequest,
 };
 use crate::input::payload;
 
@@ -226,5 +227,23 @@ impl Operation for JobRequest {
         let hub = actor.view().await?;
         let number = actor.api.create_job(&hub, self, actor.name).await?;
         Ok(Done::new(CreatedJob { number }))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeJob {
+    pub(crate) number: u32,
+    pub(crate) state: JobState,
+}
+
+impl Operation for ChangeJob {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::ChangeJob, format!("job {}, {:?}", self.number, self.state))
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        actor.api.set_job_state(&actor.view().await?, self.number, self.state).await.map(Done::new)
     }
 }

@@ -8,7 +8,6 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::Change;
 use crate::api::model::{Cluster, ClusterChange, Time};
 
 pub(super) fn routes() -> Routes {
@@ -56,14 +55,14 @@ async fn get_cluster(request: ApiRequest) -> Answer<Cluster> {
 #[utoipa::path(post, path = "/cluster/nodes/{node}/drain", tag = "Cluster", responses((status = 204)))]
 async fn drain_node(request: ApiRequest) -> Result<StatusCode, Problem> {
     let change = ClusterChange::Drain { node: request.path.number("node")?, undo: false };
-    request.apply_without_answer(Change::Cluster(change)).await
+    request.apply_without_answer(change).await
 }
 
 /// Allows a drained node to lead partitions again.
 #[utoipa::path(post, path = "/cluster/nodes/{node}/undrain", tag = "Cluster", responses((status = 204)))]
 async fn undrain_node(request: ApiRequest) -> Result<StatusCode, Problem> {
     let change = ClusterChange::Drain { node: request.path.number("node")?, undo: true };
-    request.apply_without_answer(Change::Cluster(change)).await
+    request.apply_without_answer(change).await
 }
 
 /// Makes another node the leader of a partition.
@@ -74,5 +73,5 @@ async fn transfer_leader(request: ApiRequest) -> Result<StatusCode, Problem> {
         partition: request.path.number("partition")?,
         node: request.json::<LeadRequest>()?.node,
     };
-    request.apply_without_answer(Change::Cluster(change)).await
+    request.apply_without_answer(change).await
 }

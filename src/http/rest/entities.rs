@@ -9,7 +9,10 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::{CallEntity, CallRequest, Change, DeleteEntity, SignalRequest};
+use crate::api::changes::{
+    CallEntity, CallRequest, ChangeSdkSchedule, DeleteEntity, PurgeEntity, SignalEntity,
+    SignalRequest,
+};
 use crate::api::model::{Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange};
 
 /// Time for which a call without the header `Prefer` waits. Many proxies end a request after a minute.
@@ -55,14 +58,11 @@ async fn get_entity(mut request: ApiRequest) -> Result<Response, Problem> {
 #[utoipa::path(delete, path = "/hubs/{hub}/entities/{id}", tag = "Entities",
     params(("waiting", Query)), responses((status = 204)))]
 async fn purge_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let change = match request.query.optional("waiting") {
-        Some(_) => Change::DeleteEntity(DeleteEntity {
-            id: request.id(),
-            waiting: request.switch("waiting")?,
-        }),
-        None => Change::PurgeEntity { id: request.id() },
-    };
-    request.apply_without_answer(change).await
+    let id = request.id();
+    if request.query.optional("waiting").is_none() {
+        return request.apply_without_answer(PurgeEntity { id }).await;
+    }
+    request.apply_without_answer(DeleteEntity { id, waiting: request.switch("waiting")? }).await
 }
 
 /// Sends an operation to an entity.
@@ -72,12 +72,8 @@ async fn purge_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
     params(("Idempotency-Key", Header)), request_body = SignalRequest, responses((status = 204)))]
 async fn signal_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
     let (id, operation) = (request.id(), request.path.get("operation").to_owned());
-    let change = Change::Signal {
-        id,
-        operation,
-        request: request.json()?,
-        request_id: request.id_from_key(),
-    };
+    let change =
+        SignalEntity { id, operation, request: request.json()?, request_id: request.id_from_key() };
     request.apply_without_answer(change).await
 }
 
@@ -132,7 +128,7 @@ async fn list_schedules(request: ApiRequest) -> Answer<Items<Schedule>> {
 #[utoipa::path(post, path = "/hubs/{hub}/schedules/{id}/pause", tag = "Schedules", responses((status = 204)))]
 async fn pause_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
-        .apply_without_answer(Change::Schedule { id: request.id(), change: ScheduleChange::Pause })
+        .apply_without_answer(ChangeSdkSchedule { id: request.id(), change: ScheduleChange::Pause })
         .await
 }
 
@@ -140,7 +136,10 @@ async fn pause_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
 #[utoipa::path(post, path = "/hubs/{hub}/schedules/{id}/resume", tag = "Schedules", responses((status = 204)))]
 async fn resume_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
-        .apply_without_answer(Change::Schedule { id: request.id(), change: ScheduleChange::Resume })
+        .apply_without_answer(ChangeSdkSchedule {
+            id: request.id(),
+            change: ScheduleChange::Resume,
+        })
         .await
 }
 
@@ -148,6 +147,9 @@ async fn resume_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
 #[utoipa::path(delete, path = "/hubs/{hub}/schedules/{id}", tag = "Schedules", responses((status = 204)))]
 async fn delete_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
-        .apply_without_answer(Change::Schedule { id: request.id(), change: ScheduleChange::Delete })
+        .apply_without_answer(ChangeSdkSchedule {
+            id: request.id(),
+            change: ScheduleChange::Delete,
+        })
         .await
 }

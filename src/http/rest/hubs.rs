@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
 use crate::api::Call;
-use crate::api::changes::Change;
+use crate::api::changes::{ChangeSettings, CreateHub, DeleteHub};
 use crate::api::hub_settings::retention_values;
 use crate::api::model::{
     Backlog, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange, TaskHub,
@@ -82,13 +82,13 @@ async fn get_hub(request: ApiRequest) -> Answer<HubDetails> {
 /// Creates a task hub, unless it exists.
 #[utoipa::path(put, path = "/hubs/{hub}", tag = "Task hubs", responses((status = 204)))]
 async fn create_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.apply_without_answer(Change::CreateHub).await
+    request.apply_without_answer(CreateHub).await
 }
 
 /// Deletes a task hub with all its instances.
 #[utoipa::path(delete, path = "/hubs/{hub}", tag = "Task hubs", responses((status = 204)))]
 async fn delete_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.apply_without_answer(Change::DeleteHub).await
+    request.apply_without_answer(DeleteHub).await
 }
 
 /// Sets how long a task hub keeps its ended instances.
@@ -97,7 +97,7 @@ async fn delete_hub(request: ApiRequest) -> Result<StatusCode, Problem> {
 async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
     let RetentionRequest { completed, failed, terminated } = request.json()?;
     let values = retention_values([completed, failed, terminated]);
-    request.apply_without_answer(Change::Settings { call: Call::SetRetention, values }).await
+    request.apply_without_answer(ChangeSettings { call: Call::SetRetention, values }).await
 }
 
 /// Changes settings of a task hub. The value `default` lets the setting of the server apply.
@@ -110,7 +110,7 @@ async fn set_retention(request: ApiRequest) -> Result<StatusCode, Problem> {
     responses((status = 204)))]
 async fn set_settings(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
-        .apply_without_answer(Change::Settings { call: Call::SetSettings, values: request.json()? })
+        .apply_without_answer(ChangeSettings { call: Call::SetSettings, values: request.json()? })
         .await
 }
 

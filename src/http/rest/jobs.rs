@@ -7,7 +7,7 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::Change;
+use crate::api::changes::ChangeJob;
 use crate::api::model::{CreatedJob, DryRun, Items, Job, JobRequest, JobState};
 
 pub(super) fn routes() -> Routes {
@@ -68,7 +68,5 @@ async fn stop_job(request: ApiRequest) -> Result<StatusCode, Problem> {
 }
 
 async fn set_state(request: &ApiRequest, state: JobState) -> Result<StatusCode, Problem> {
-    request
-        .apply_without_answer(Change::JobState { number: request.path.number("job")?, state })
-        .await
+    request.apply_without_answer(ChangeJob { number: request.path.number("job")?, state }).await
 }

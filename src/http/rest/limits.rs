@@ -6,7 +6,7 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::Change;
+use crate::api::changes::ChangeLimit;
 use crate::api::model::{Items, Limit, LimitChange, LimitSettings, LimitTarget};
 
 pub(super) fn routes() -> Routes {
@@ -64,5 +64,5 @@ async fn change(request: &ApiRequest, change: LimitChange) -> Result<StatusCode,
         request.path.get("name"),
         request.query.get("perTag"),
     )?;
-    request.apply_without_answer(Change::Limit { target, change }).await
+    request.apply_without_answer(ChangeLimit { target, change }).await
 }

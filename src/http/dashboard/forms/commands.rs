@@ -3,9 +3,11 @@
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
+use super::change::Change;
 use crate::api::actions::{ActionRequest, Argument, FamilyOptions, ResetOptions, arguments_of};
 use crate::api::changes::{
-    CallEntity, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction, StartInstance,
+    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ChangeSettings,
+    ControlStep, DeleteEntity, InstanceAction, SignalEntity, StartInstance,
 };
 use crate::api::limit_options::LIMIT_OPTIONS;
 use crate::api::model::{
@@ -120,9 +122,11 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .option("error", &request.error)
                 .flag("no-retry", request.no_retry)
         }
-        Change::Signal { id, operation, request, .. } => in_hub("entity signal", &[id, operation])
-            .option("input", &request.input)
-            .option("at", request.scheduled_at),
+        Change::Signal(SignalEntity { id, operation, request, .. }) => {
+            in_hub("entity signal", &[id, operation])
+                .option("input", &request.input)
+                .option("at", request.scheduled_at)
+        }
         Change::Call(CallEntity { id, operation, request, .. }) => {
             in_hub("entity call", &[id, operation]).option("input", &request.input)
         }
@@ -170,9 +174,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             .option("undoes", it.undoes.map(|undoes| if undoes { "yes" } else { "no" })),
         Change::Waive(it) => in_hub("instance waive", &[&it.id]),
         Change::Resend(it) => CommandLine::new("hub resend", &[hub]).option("activity", [&it.name]),
-        Change::CreateHub => CommandLine::new("hub create", &[hub]),
-        Change::DeleteHub => CommandLine::new("hub delete", &[hub]).flag("yes", true),
-        Change::Settings { values, .. } => {
+        Change::CreateHub(_) => CommandLine::new("hub create", &[hub]),
+        Change::DeleteHub(_) => CommandLine::new("hub delete", &[hub]).flag("yes", true),
+        Change::Settings(ChangeSettings { values, .. }) => {
             let line = CommandLine::new("hub set", &[hub]);
             values.iter().fold(line, |line, (name, value)| line.option(name, [value]))
         }
@@ -183,7 +187,7 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             "cluster transfer-leader",
             &[&partition.to_string(), &node.to_string()],
         ),
-        Change::Limit { target, change } => {
+        Change::Limit(ChangeLimit { target, change }) => {
             let line = CommandLine::new("hub limit", &[hub])
                 .option(target.kind(), [target.name()])
                 .option("per-tag", target.per_tag());
@@ -212,16 +216,14 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                 .options(arguments_of(job))
                 .option(if has_json { "input" } else { "reason" }, &job.payload)
         }
-        Change::JobState { number, state } => {
+        Change::JobState(ChangeJob { number, state }) => {
             in_hub(&format!("job {}", job_verb(*state)), &[&number.to_string()])
         }
         Change::DeleteEntity(DeleteEntity { id, waiting }) => {
             in_hub("entity delete", &[id]).flag("waiting", *waiting)
         }
         // The SDKs' schedules are entities, and the names of their operations differ between the SDKs.
-        Change::Schedule { .. } => return None,
-        // No form makes this change.
-        Change::PurgeEntity { .. } => return None,
+        Change::Schedule(_) => return None,
     };
     Some(line.option("endpoint", [page.grpc_endpoint()]).finish(page.shell))
 }
@@ -300,23 +302,22 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
             item("orchestrations", id).join("steps").join(step).join("control"),
             json!(request),
         ),
-        Change::Signal { id, operation, request, .. } => {
+        Change::Signal(SignalEntity { id, operation, request, .. }) => {
             ("POST", item("entities", id).join("signals").join(operation), json!(request))
         }
         Change::Call(CallEntity { id, operation, request, .. }) => {
             ("POST", item("entities", id).join("calls").join(operation), json!(request))
         }
-        Change::PurgeEntity { id } => ("DELETE", item("entities", id), Value::Null),
         Change::DeleteEntity(DeleteEntity { id, waiting }) => {
             ("DELETE", item("entities", id).with("waiting", waiting), Value::Null)
         }
-        Change::Schedule { id, change: ScheduleChange::Pause } => {
+        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Pause }) => {
             post(item("schedules", id).join("pause"))
         }
-        Change::Schedule { id, change: ScheduleChange::Resume } => {
+        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Resume }) => {
             post(item("schedules", id).join("resume"))
         }
-        Change::Schedule { id, change: ScheduleChange::Delete } => {
+        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Delete }) => {
             ("DELETE", item("schedules", id), Value::Null)
         }
         Change::ServerSchedule(ChangeSchedule { name, change }) => {
@@ -338,10 +339,10 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
             }
         }
         Change::CreateJob(request) => ("POST", hub.join("jobs"), json!(request)),
-        Change::JobState { number, state } => {
+        Change::JobState(ChangeJob { number, state }) => {
             post(hub.join("jobs").join(number).join(job_verb(*state)))
         }
-        Change::Limit { target, change } => {
+        Change::Limit(ChangeLimit { target, change }) => {
             let link = hub
                 .join("limits")
                 .join(target.kind())
@@ -360,9 +361,11 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::Handlers(it) => ("PATCH", hub.join("settings"), json!(it.clone().into_settings())),
         Change::Waive(it) => post(item("orchestrations", &it.id).join("waive")),
         Change::Resend(it) => post(hub.join("activities").join(&it.name).join("resend")),
-        Change::CreateHub => ("PUT", hub, Value::Null),
-        Change::DeleteHub => ("DELETE", hub, Value::Null),
-        Change::Settings { values, .. } => ("PATCH", hub.join("settings"), json!(values)),
+        Change::CreateHub(_) => ("PUT", hub, Value::Null),
+        Change::DeleteHub(_) => ("DELETE", hub, Value::Null),
+        Change::Settings(ChangeSettings { values, .. }) => {
+            ("PATCH", hub.join("settings"), json!(values))
+        }
         Change::Cluster(ClusterChange::Drain { node, undo }) => {
             post(cluster.join("nodes").join(node).join(if *undo { "undrain" } else { "drain" }))
         }

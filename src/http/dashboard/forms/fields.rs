@@ -3,11 +3,13 @@
 use maud::{Markup, html};
 use tonic::Status;
 
+use super::change::Change;
 use super::{Form, action, edits, family, handler, job, limit, repair, schedule};
 use crate::api::Call;
 use crate::api::actions::ActionRequest;
 use crate::api::changes::{
-    CallEntity, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
+    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ControlStep,
+    DeleteEntity, InstanceAction, SignalEntity,
 };
 use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
 use crate::api::model::{
@@ -52,12 +54,9 @@ pub(super) async fn form(
         Change::Step(ControlStep { id, .. }) => {
             repair::step_form(page, &hub().await?, id, values.number("step")?, values).await?
         }
-        Change::PurgeEntity { .. } => {
-            return Err(Status::not_found("this page does not exist"));
-        }
         Change::Call(CallEntity { id, .. }) => new("Call", id, call(values)),
         Change::CreateJob(request) => job::form(page, &hub().await?, request, values).await?,
-        Change::Signal { id, .. } => new(
+        Change::Signal(SignalEntity { id, .. }) => new(
             "Signal",
             if id.is_empty() { "an entity" } else { id },
             signal(id, values, &page.times),
@@ -65,7 +64,7 @@ pub(super) async fn form(
         Change::DeleteEntity(DeleteEntity { id, .. }) => {
             new("Delete", id, delete_entity(&hub().await?, id, values).await?)
         }
-        Change::Schedule { id, change } => match change {
+        Change::Schedule(ChangeSdkSchedule { id, change }) => match change {
             ScheduleChange::Pause => {
                 new("Pause", id, effect("The schedule starts nothing until you resume it."))
             }
@@ -81,7 +80,7 @@ pub(super) async fn form(
                 schedule::form(&hub().await?, name, change, values, &page.times).await?;
             new(verb, if name.is_empty() { "a schedule" } else { name }, body)
         }
-        Change::JobState { number, state } => {
+        Change::JobState(ChangeJob { number, state }) => {
             let verb = match state {
                 JobState::Paused => "Pause",
                 JobState::Running => "Resume",
@@ -93,7 +92,7 @@ pub(super) async fn form(
                 effect("The changes that the job has already made remain."),
             )
         }
-        Change::Limit { target, change } => {
+        Change::Limit(ChangeLimit { target, change }) => {
             let (verb, body) = limit::form(&hub().await?, target, change, values).await?;
             let object = match (target.name(), change) {
                 ("", LimitChange::Pause) => "a name".to_owned(),
@@ -123,8 +122,8 @@ pub(super) async fn form(
                 name => new("Set", &format!("the handlers of {name}"), body),
             }
         }
-        Change::CreateHub => new("Create", "a task hub", required(values, "name", "Name", &[])),
-        Change::DeleteHub => {
+        Change::CreateHub(_) => new("Create", "a task hub", required(values, "name", "Name", &[])),
+        Change::DeleteHub(_) => {
             let all = instances(hub().await?.counts().await?.total.total());
             new(
                 "Delete",
@@ -135,7 +134,7 @@ pub(super) async fn form(
                 },
             )
         }
-        Change::Settings { .. } => new("Change", "the settings", settings(&hub().await?, values)?),
+        Change::Settings(_) => new("Change", "the settings", settings(&hub().await?, values)?),
         Change::Cluster(ClusterChange::Drain { node, undo: true }) => {
             new("Undrain", &format!("node {node}"), effect("The node may lead partitions again."))
         }

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use tonic::Status;
 
+use super::change::Change;
 use super::edits;
 use super::fields::{choice, optional, required};
-use crate::api::changes::Change;
 use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::DEFAULT;
 use crate::api::model::HubView;

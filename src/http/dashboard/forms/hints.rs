@@ -3,9 +3,11 @@
 use maud::{Markup, html};
 use tonic::Status;
 
+use super::change::Change;
 use crate::api::Call;
 use crate::api::changes::{
-    Change, ChangeSchedule, Operation as _, SignalRequest, StartInstance, StartRequest,
+    ChangeLimit, ChangeSchedule, ChangeSettings, Operation as _, SignalEntity, SignalRequest,
+    StartInstance, StartRequest,
 };
 use crate::api::model::ServerScheduleChange;
 use crate::http::dashboard::page::Page;
@@ -41,7 +43,10 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
             request: StartRequest { scheduled_start_at: Some(time), .. },
             ..
         })
-        | Change::Signal { request: SignalRequest { scheduled_at: Some(time), .. }, .. } => {
+        | Change::Signal(SignalEntity {
+            request: SignalRequest { scheduled_at: Some(time), .. },
+            ..
+        }) => {
             Some(html! { p { "Starts at " (exact_time(*time)) ", " (relative_time(*time)) "." } })
         }
         Change::ServerSchedule(ChangeSchedule {
@@ -66,12 +71,12 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
                 .extend(hub().await?.misspelt_handlers(&handlers.clone().into_settings()).await);
             None
         }
-        Change::Limit { target, change } => {
+        Change::Limit(ChangeLimit { target, change }) => {
             let uncounted = Box::pin(hub().await?.preview_limit(target, change)).await;
             warnings.push(uncounted.ok()??.to_string());
             None
         }
-        Change::Settings { values, .. } => {
+        Change::Settings(ChangeSettings { values, .. }) => {
             warnings.extend(change.warnings());
             let expiring =
                 hub().await?.count_expiring(values).await.ok().filter(|it| it.count > 0)?;

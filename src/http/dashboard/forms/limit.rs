@@ -4,9 +4,10 @@ use durahub_proto::own;
 use maud::{Markup, html};
 use tonic::Status;
 
+use super::change::Change;
 use super::edits;
 use super::fields::{choice, optional, required};
-use crate::api::changes::Change;
+use crate::api::changes::ChangeLimit;
 use crate::api::limit_options::{LIMIT_OPTIONS, OFF};
 use crate::api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
 use crate::http::dashboard::pages::limits::describe;
@@ -24,10 +25,10 @@ pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Statu
         _ => return Err(Status::not_found("this page does not exist")),
     };
     let kind = values.optional("kind").unwrap_or(LimitTarget::KINDS[0]);
-    Ok(Change::Limit {
+    Ok(Change::Limit(ChangeLimit {
         target: LimitTarget::new(kind, values.get("name"), values.get("per-tag"))?,
         change,
-    })
+    }))
 }
 
 fn settings_in(values: &Parameters) -> Result<LimitSettings, Status> {

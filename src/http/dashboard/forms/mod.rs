@@ -5,6 +5,7 @@
 //! fields, so a link can fill a form, and a rejected form keeps its input.
 
 mod action;
+mod change;
 mod commands;
 mod edits;
 mod family;
@@ -24,6 +25,7 @@ use axum::http::StatusCode;
 use maud::{Markup, html};
 use tonic::Status;
 
+use self::change::Change;
 use super::links::{Link, Section};
 use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
@@ -31,9 +33,10 @@ use super::parts::text::sentence;
 use crate::api::Call;
 use crate::api::actions::ActionRequest;
 use crate::api::changes::{
-    CallEntity, CallRequest, Change, ChangeSchedule, ControlStep, DeleteEntity, InstanceAction,
-    Operation as _, RepairInstance, ResendActivities, SignalRequest, StartInstance, StartRequest,
-    WaiveHandler,
+    CallEntity, CallRequest, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule,
+    ChangeSettings, ControlStep, CreateHub, DeleteEntity, DeleteHub, InstanceAction,
+    Operation as _, RepairInstance, ResendActivities, SignalEntity, SignalRequest, StartInstance,
+    StartRequest, WaiveHandler,
 };
 use crate::api::handlers::HandlerChange;
 use crate::api::hub_settings::HUB_SETTINGS;
@@ -78,7 +81,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     // The values of the query say which form this is, even if the submitted fields are invalid.
     let blank = change_of(name, &page.query, &page.times)?;
     let hub = match blank {
-        Change::CreateHub => values.get("name").to_owned(),
+        Change::CreateHub(_) => values.get("name").to_owned(),
         _ => page.path.get("hub").to_owned(),
     };
     if values.has("preview") {
@@ -104,7 +107,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         }
     }
     let call = blank.call().0;
-    if !page.caller.may(call, &hub) && !matches!(blank, Change::CreateHub) {
+    if !page.caller.may(call, &hub) && !matches!(blank, Change::CreateHub(_)) {
         return Err(problem.unwrap_or_else(|| {
             Status::permission_denied(format!("your roles do not allow the call {}", call.name()))
         }));
@@ -152,7 +155,7 @@ async fn submit(page: &Page, hub: &str, name: &str, values: &Parameters) -> Resu
             "nothing has changed: write or remove at least one handler",
         ));
     }
-    if matches!(change, Change::DeleteHub)
+    if matches!(change, Change::DeleteHub(_))
         && page.form.as_ref().is_none_or(|form| form.get("confirm") != hub)
     {
         return Err(Status::invalid_argument("the name differs from the name of the task hub"));
@@ -213,13 +216,13 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
                 _ => return Ok(None),
             }
         }
-        Change::Limit { target, change } => {
+        Change::Limit(ChangeLimit { target, change }) => {
             let preview = async {
                 caller.open(Call::ViewTaskHub, hub).await?.preview_limit(&target, &change).await
             };
             // The change itself reports each error.
             let uncounted = Box::pin(preview).await.unwrap_or_default();
-            caller.apply(Change::Limit { target, change }, hub).await?;
+            caller.apply(ChangeLimit { target, change }, hub).await?;
             match uncounted.filter(|it| it.count > 0) {
                 Some(work) => links.section(Section::Limits).with("uncounted", work.count),
                 None => return Ok(None),
@@ -229,8 +232,8 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
             caller.apply(change.clone(), hub).await?;
             match change {
                 Change::DeleteEntity(_) => links.section(Section::Entities),
-                Change::CreateHub => links.of_hub(hub).overview(),
-                Change::DeleteHub => links.root("/hubs"),
+                Change::CreateHub(_) => links.of_hub(hub).overview(),
+                Change::DeleteHub(_) => links.root("/hubs"),
                 _ => return Ok(None),
             }
         }
@@ -245,7 +248,7 @@ async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Resul
     }
     let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     match &mut requested {
-        Change::Limit { target, change: change @ LimitChange::Set(_) } => {
+        Change::Limit(ChangeLimit { target, change: change @ LimitChange::Set(_) }) => {
             if let Some(stored) = hub().await?.limit(target).await? {
                 *change = limit::edited(&stored, values)?;
             }
@@ -287,12 +290,12 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         "signal" => {
             let request =
                 SignalRequest { input: payload, scheduled_at: start_time(values, times)? };
-            Change::Signal {
+            Change::Signal(SignalEntity {
                 id: optional("entity").unwrap_or(id),
                 operation: text("operation"),
                 request,
                 request_id: String::new(),
-            }
+            })
         }
         "call" => {
             let (operation, request) = (text("operation"), CallRequest { input: payload });
@@ -318,28 +321,38 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         "delete-entity" | "purge-entity" => {
             Change::DeleteEntity(DeleteEntity { id, waiting: values.get("waiting") == "end" })
         }
-        "pause-schedule" => Change::Schedule { id, change: ScheduleChange::Pause },
-        "resume-schedule" => Change::Schedule { id, change: ScheduleChange::Resume },
-        "delete-schedule" => Change::Schedule { id, change: ScheduleChange::Delete },
+        "pause-schedule" => {
+            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Pause })
+        }
+        "resume-schedule" => {
+            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Resume })
+        }
+        "delete-schedule" => {
+            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Delete })
+        }
         "create-job" => Change::CreateJob(JobRequest {
             as_of: Time::parse(values.get("as-of")),
             rate: values.has("rate").then(|| values.number("rate")).transpose()?,
             ..JobRequest::new(action::request(values.get("do"), values)?, job_filter(values))
         }),
-        "pause-job" => Change::JobState { number: values.number("job")?, state: JobState::Paused },
-        "resume-job" => {
-            Change::JobState { number: values.number("job")?, state: JobState::Running }
+        "pause-job" => {
+            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Paused })
         }
-        "stop-job" => Change::JobState { number: values.number("job")?, state: JobState::Stopped },
+        "resume-job" => {
+            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Running })
+        }
+        "stop-job" => {
+            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Stopped })
+        }
         "waive" => Change::Waive(WaiveHandler { id }),
         "resend" => Change::Resend(ResendActivities { name: text("name") }),
         "handler" => handler::change_of(values),
-        "create-hub" => Change::CreateHub,
-        "delete-hub" => Change::DeleteHub,
+        "create-hub" => Change::CreateHub(CreateHub),
+        "delete-hub" => Change::DeleteHub(DeleteHub),
         "settings" | "retention" => {
             let edited = HUB_SETTINGS.iter().filter(|it| edits::is_edited(values, it.name));
             let values = edited.filter_map(|it| Some((it.name.to_owned(), optional(it.name)?)));
-            Change::Settings { call: Call::SetSettings, values: values.collect() }
+            Change::Settings(ChangeSettings { call: Call::SetSettings, values: values.collect() })
         }
         "drain" | "undrain" => Change::Cluster(ClusterChange::Drain {
             node: values.number("node")?,
@@ -406,15 +419,16 @@ fn origin(page: &Page, hub: &str, change: &Change) -> Link {
     let links = &page.links;
     match change {
         Change::Start(_) => links.section(Section::Orchestrations),
-        Change::Signal { id, .. } if id.is_empty() => links.section(Section::Entities),
+        Change::Signal(SignalEntity { id, .. }) if id.is_empty() => {
+            links.section(Section::Entities)
+        }
         Change::Instance(InstanceAction { id, .. })
         | Change::Step(ControlStep { id, .. })
         | Change::Waive(WaiveHandler { id })
         | Change::Call(CallEntity { id, .. })
-        | Change::Signal { id, .. }
-        | Change::DeleteEntity(DeleteEntity { id, .. })
-        | Change::PurgeEntity { id } => links.instance(id),
-        Change::Schedule { .. } => links.section(Section::Schedules),
+        | Change::Signal(SignalEntity { id, .. })
+        | Change::DeleteEntity(DeleteEntity { id, .. }) => links.instance(id),
+        Change::Schedule(_) => links.section(Section::Schedules),
         Change::ServerSchedule(schedule) => match schedule.change {
             ServerScheduleChange::Put { revision: Some(0), .. } => {
                 links.section(Section::Schedules)
@@ -422,10 +436,10 @@ fn origin(page: &Page, hub: &str, change: &Change) -> Link {
             _ => links.section(Section::Schedules).join(&schedule.name),
         },
         Change::CreateJob(_) => links.list(page.query.get("q")),
-        Change::JobState { number, .. } => links.section(Section::Jobs).join(number),
-        Change::Limit { .. } | Change::Handlers(_) => links.section(Section::Limits),
-        Change::CreateHub => links.root("/hubs"),
-        Change::DeleteHub | Change::Settings { .. } => links.of_hub(hub).overview(),
+        Change::JobState(ChangeJob { number, .. }) => links.section(Section::Jobs).join(number),
+        Change::Limit(_) | Change::Handlers(_) => links.section(Section::Limits),
+        Change::CreateHub(_) => links.root("/hubs"),
+        Change::DeleteHub(_) | Change::Settings(_) => links.of_hub(hub).overview(),
         Change::Resend(it) => links.health_of(ItemKind::Activity, &it.name),
         Change::Cluster(_) => links.section(Section::Cluster),
     }

@@ -1,0 +1,122 @@
+//! Operations on task hubs, on their rules, and on the cluster.
+
+use std::collections::BTreeMap;
+
+use futures::FutureExt as _;
+use tonic::Status;
+
+use super::{Actor, Done, Operation};
+use crate::api::Call;
+use crate::api::model::{ClusterChange, LimitChange, LimitTarget};
+use crate::input::duration;
+use crate::policy::handlers::HandlerChange;
+
+#[derive(Clone, Debug)]
+pub(crate) struct CreateHub;
+
+impl Operation for CreateHub {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::CreateTaskHub, String::new())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        actor.api.create_task_hub(actor.hub, &Default::default()).await.map(Done::new)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct DeleteHub;
+
+impl Operation for DeleteHub {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::DeleteTaskHub, String::new())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        actor.api.delete_task_hub(actor.hub).await.map(Done::new)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeSettings {
+    /// The name in the audit line.
+    pub(crate) call: Call,
+    pub(crate) values: BTreeMap<String, String>,
+}
+
+impl Operation for ChangeSettings {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (self.call, String::new())
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.values.values().filter_map(|it| duration::warning(it)).collect()
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let hub = actor.api.set_settings(actor.hub, &self.values).await?;
+        Ok(Done::with_warnings(hub.warnings))
+    }
+}
+
+impl Operation for HandlerChange {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::SetSettings, self.orchestration.clone())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let hub = actor.api.set_settings(actor.hub, &self.into_settings()).await?;
+        Ok(Done::with_warnings(hub.warnings))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeLimit {
+    pub(crate) target: LimitTarget,
+    pub(crate) change: LimitChange,
+}
+
+impl Operation for ChangeLimit {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        (Call::SetLimit, self.target.name().to_owned())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        let hub = actor.view().await?;
+        actor
+            .api
+            .change_limit(&hub, self.target, self.change)
+            .boxed()
+            .await
+            .map(Done::with_warnings)
+    }
+}
+
+impl Operation for ClusterChange {
+    type Output = ();
+
+    fn call(&self) -> (Call, String) {
+        match self {
+            ClusterChange::Drain { node, undo } => {
+                (Call::Drain, format!("node {node}{}", if *undo { ", undo" } else { "" }))
+            }
+            ClusterChange::Lead { partition, node } => {
+                (Call::TransferLeader, format!("partition {partition} to node {node}"))
+            }
+        }
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
+        (actor.cluster)()?.change(self).await.map(Done::new)
+    }
+}
