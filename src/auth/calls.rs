@@ -201,6 +201,8 @@ const SERVED: &[CallRule] = &[
     call("/durahub.v1.TaskHubFileService/DiffFile", Requirement::Read),
     action("/durahub.v1.TaskHubFileService/ApplyFile", Requirement::Administer),
     call("/durahub.v1.TaskHubFileService/ExportFile", Requirement::Read),
+    call("/durahub.v1.RuleService/ListRules", Requirement::Read),
+    action("/durahub.v1.RuleService/ChangeRule", Requirement::Administer),
     call("/durahub.v1.TaskHubHealthService/GetHealth", Requirement::Read),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),
     call("/durahub.v1.InstanceService/CountInstances", Requirement::Read),

@@ -1,4 +1,4 @@
-//! `durahub hub`: creates, lists and deletes task hubs, and changes their settings and their limits.
+//! `durahub hub`: creates, lists and deletes task hubs, and changes their settings and their rules.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
-use super::{confirm, freeze, handler, hub_file, hub_health, limit, output, resend};
+use super::{confirm, freeze, handler, hub_file, hub_health, limit, output, resend, rule};
 use crate::api::hubs::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
@@ -55,6 +55,14 @@ enum HubCommand {
     },
     /// Print the JSON Schema of the file, for the completion in an editor.
     Schema,
+    /// Show the rules of a name, or change single options of it.
+    ///
+    /// The flags are the options of the file, and those that you omit keep their values. The command prints each change as a line
+    /// for the file. Copy it there, because the next apply resets each name that the file has.
+    ///
+    /// Without options, the command lists the rules of the name and of each pattern that matches it, the most specific first. All
+    /// of their limits and exceptions apply. For any other option, only the first value counts.
+    Rule(rule::RuleArgs),
     /// Create a task hub.
     ///
     /// If the task hub exists, the exit code is 9. For a setup script that can run several times, add --idempotent.
@@ -73,11 +81,37 @@ enum HubCommand {
     /// If a task hub has no retention of its own, the setting of the server applies. The list marks such times with
     /// "(default)".
     List,
-    /// Show the runs, failures and durations of each activity, orchestration and entity in the last hour.
+    /// Show the executions, failures and durations of each activity, orchestration and entity in the last hour.
     ///
-    /// A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation of an entity.
+    /// An execution is an attempt of an activity, an orchestration that has ended or continued as new, or an operation of an entity.
     /// Names that fail, are held or have become slow come first.
     Health(hub_health::HealthArgs),
+    /// Run all activities with a name now that wait for their next attempt.
+    ///
+    /// After an outage, the backoff of a retried activity can be five minutes (hub rule --retry-for). This command ends
+    /// the backoff. Limits still apply. If no such activity waits, the exit code is 9.
+    Resend(resend::ResendArgs),
+    /// Make a task hub refuse changes and hand out no work, for example before its last backup.
+    ///
+    /// Reads continue, and running activities finish. The command waits for them. If you interrupt it, the task hub stays
+    /// frozen. A backup of a frozen task hub is frozen after its restore.
+    Freeze {
+        /// Name of the task hub.
+        name: Option<String>,
+    },
+    /// Let a frozen task hub continue.
+    Unfreeze {
+        /// Name of the task hub.
+        name: Option<String>,
+    },
+    /// Delete a task hub and all its data.
+    Delete {
+        /// Name of the task hub.
+        name: Option<String>,
+        /// Confirm that the command deletes data.
+        #[arg(long)]
+        yes: bool,
+    },
     /// Show how long a task hub keeps ended instances and idle entities, or change these times.
     ///
     /// The time begins when an instance ends. An instance is not deleted while one of its child orchestrations runs.
@@ -117,43 +151,18 @@ enum HubCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Show the limits of a task hub, or change one.
+    /// Pause or resume the work with a name, show how much of it waits, or change its limit.
     ///
     /// A limit says how many activities, orchestrations or entities with a name may run at the same time, and how many
     /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
     /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
+    /// `hub rule` has the same options.
     Limit(limit::LimitArgs),
-    /// Run all activities with a name now that wait for their next attempt.
-    ///
-    /// After an outage, the server may pause up to five minutes before it retries an activity (hub limit --retry-for). This command
-    /// ends these pauses. Limits still apply. If no such activity waits, the exit code is 9.
-    Resend(resend::ResendArgs),
-    /// Show the handlers of a task hub, or change them.
+    /// Show the handlers of a task hub, or change them. `hub rule` can do this too.
     ///
     /// A handler is an orchestration that starts once when an instance is cancelled, fails or is terminated. Its input
     /// lists the steps of that instance, so that it can undo them. A change also applies to running instances.
     Handler(handler::HandlerArgs),
-    /// Make a task hub refuse changes and hand out no work, for example before its last backup.
-    ///
-    /// Reads continue, and running activities finish. The command waits for them. If you interrupt it, the task hub stays
-    /// frozen. A backup of a frozen task hub is frozen after its restore.
-    Freeze {
-        /// Name of the task hub.
-        name: Option<String>,
-    },
-    /// Let a frozen task hub continue.
-    Unfreeze {
-        /// Name of the task hub.
-        name: Option<String>,
-    },
-    /// Delete a task hub and all its data.
-    Delete {
-        /// Name of the task hub.
-        name: Option<String>,
-        /// Confirm that the command deletes data.
-        #[arg(long)]
-        yes: bool,
-    },
 }
 
 /// One flag for each setting of a task hub.
@@ -234,6 +243,7 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             };
             print_done(args.server.output, &name, result)
         }
+        HubCommand::Rule(rule) => rule::run(&args.server, flag, rule).await,
         HubCommand::Limit(limit) => limit::run(&args.server, flag, limit).await,
         HubCommand::Handler(handler) => handler::run(&args.server, flag, handler).await,
         HubCommand::Freeze { name } => {

@@ -188,7 +188,7 @@ fn can_pass(error: &anyhow::Error) -> bool {
     })
 }
 
-fn changes_text(report: &Report) -> String {
+pub(super) fn changes_text(report: &Report) -> String {
     let new_hub = report.is_new.then(|| format!("+ task hub {}", report.task_hub));
     let lines = new_hub.into_iter().chain(report.changes.iter().map(ToString::to_string));
     lines.map(|line| output::escape_controls(&line) + "\n").collect()

@@ -1,6 +1,6 @@
 //! Finds the task hub of a `durahub hub` command.
 //!
-//! A script can lose an argument through an empty variable. So only `health` and `init` assume the task hub `default`, and
+//! A script can lose an argument through an empty variable. So only commands that change nothing assume the task hub `default`, and
 //! those that delete a task hub ignore the environment too.
 
 use clap::Args;

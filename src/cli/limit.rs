@@ -87,7 +87,7 @@ impl Args for OptionArgs {
                 duration::warning(text).inspect(|warning| output::note(warning));
                 (option.set)(&mut own::Limit::default(), text).map(|()| text.to_owned())
             };
-            let flag = Arg::new(option.name).long(option.name).help(option.help);
+            let flag = Arg::new(option.name).long(option.name).help(option.help());
             flag.value_name(option.value_name).value_parser(check)
         }))
     }

@@ -41,6 +41,7 @@ mod limit;
 pub(crate) mod output;
 mod replay;
 mod resend;
+mod rule;
 mod scale_in;
 mod schedule;
 mod stored_backups;

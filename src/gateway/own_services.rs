@@ -11,6 +11,7 @@ use durahub_proto::own::hold_service_server::HoldService;
 use durahub_proto::own::instance_control_service_server::InstanceControlService;
 use durahub_proto::own::instance_service_server::InstanceService;
 use durahub_proto::own::retry_service_server::RetryService;
+use durahub_proto::own::rule_service_server::RuleService;
 use durahub_proto::own::schedule_service_server::ScheduleService;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileService;
 use durahub_proto::own::task_hub_health_service_server::TaskHubHealthService;
@@ -178,6 +179,28 @@ impl TaskHubFileService for OwnServices {
             self.0.reserve_response(&RequestReservation::of(request.extensions())).await?;
         let text = self.0.export_file(hub_name(request.metadata())?).await?;
         Ok(reserved.respond(own::TaskHubFile { text, ..Default::default() }))
+    }
+}
+
+#[tonic::async_trait]
+impl RuleService for OwnServices {
+    async fn list_rules(
+        &self,
+        request: Request<own::ListRulesRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let target = request.get_ref().target.as_ref();
+        let rules = self.0.list_rules(hub_name(request.metadata())?, target).boxed();
+        self.respond_with_json(&RequestReservation::of(request.extensions()), rules).await
+    }
+
+    async fn change_rule(
+        &self,
+        request: Request<own::ChangeRuleRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let name = request.get_ref().target.as_ref().map_or("", |it| &it.name);
+        AuditSubject::of(request.extensions()).set_instance(&format!("{name:.200}"));
+        let report = self.0.change_rule(hub_name(request.metadata())?, request.get_ref()).boxed();
+        self.respond_with_json(&RequestReservation::of(request.extensions()), report).await
     }
 }
 

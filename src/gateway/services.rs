@@ -16,6 +16,7 @@ use durahub_proto::own::instance_service_server::InstanceServiceServer;
 use durahub_proto::own::job_service_server::JobServiceServer;
 use durahub_proto::own::repair_service_server::RepairServiceServer;
 use durahub_proto::own::retry_service_server::RetryServiceServer;
+use durahub_proto::own::rule_service_server::RuleServiceServer;
 use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
 use durahub_proto::own::task_hub_health_service_server::TaskHubHealthServiceServer;
@@ -112,6 +113,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let own = OwnServices(api.clone());
     let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let files = TaskHubFileServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
+    let rules = RuleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let health = TaskHubHealthServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
     let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
@@ -130,6 +132,7 @@ pub(crate) fn routes(api: Api) -> Routes {
     let routes = Routes::new(sidecar)
         .add_service(task_hubs)
         .add_service(files)
+        .add_service(rules)
         .add_service(health)
         .add_service(handlers)
         .add_service(holds)

@@ -25,7 +25,11 @@ pub(crate) struct LimitOption {
     /// Also the name of the flag.
     pub(crate) name: &'static str,
     pub(crate) value_name: &'static str,
-    pub(crate) help: &'static str,
+    pub(crate) purpose: &'static str,
+    /// What `off` and other special values mean in a file and in `hub limit`.
+    special_values: &'static str,
+    /// The value that exempts a name from the rule of a pattern.
+    pub(crate) exemption: Option<&'static str>,
     pub(crate) kinds: &'static [WorkKind],
     /// Whether the option can apply to each value of a tag.
     pub(crate) is_per_tag: bool,
@@ -50,6 +54,10 @@ pub(crate) fn lift_notes(limit: &Limit) -> Vec<String> {
 }
 
 impl LimitOption {
+    pub(crate) fn help(&self) -> String {
+        format!("{}. {}", self.purpose, self.special_values)
+    }
+
     /// Returns the pattern and the value that apply to `target` if it has no value of its own.
     pub(crate) fn inherited<'a>(
         &self,
@@ -66,7 +74,9 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "concurrent",
         value_name: COUNT,
-        help: "How many may run at the same time. 0: none starts. off: any number",
+        purpose: "How many may run at the same time",
+        special_values: "0: none starts. off: any number",
+        exemption: None,
         kinds: ALL_KINDS,
         is_per_tag: true,
         get: |limit| limit.concurrent.map(|it| it.to_string()),
@@ -75,7 +85,9 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "per-second",
         value_name: RATE,
-        help: "How many may start per second, such as 10 or 0.5. The starts are spread evenly. off: any number",
+        purpose: "How many may start per second, such as 10 or 0.5. The starts are spread evenly",
+        special_values: "off: any number",
+        exemption: None,
         kinds: ALL_KINDS,
         is_per_tag: true,
         get: |limit| limit.per_second.map(|it| it.to_string()),
@@ -84,9 +96,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "grace",
         value_name: DURATION,
-        help: "How long an activity or entity batch still counts as running after its worker or its leader is lost. \
-               The server sends it again only after this time. Use more than its longest run time. \
-               off: the default of 30s",
+        purpose: "How long an activity or entity batch still counts as running after its worker or its leader is lost. \
+                  The server sends it again only after this time. Use more than its longest run time",
+        special_values: "off: the default of 30s",
+        exemption: None,
         kinds: ALL_KINDS,
         is_per_tag: true,
         get: |limit| limit.grace_milliseconds.map(time_text),
@@ -95,9 +108,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "lease",
         value_name: DURATION,
-        help: "Send an activity again if it has no result after this time, for example because a proxy has lost the \
-               result. Also applies to running activities. Use more than the longest run time. \
-               off: the lease of a pattern applies, or else the setting limits.activity_lease",
+        purpose: "Send an activity again if it has no result after this time, for example because a proxy has lost the \
+                  result. Also applies to running activities. Use more than the longest run time",
+        special_values: "off: the lease of a pattern applies, or else the setting limits.activity_lease",
+        exemption: None,
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.lease_milliseconds.map(time_text),
@@ -106,9 +120,11 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "timeout",
         value_name: DURATION,
-        help: "Fail an attempt of an activity with DurahubTimeout if it has run for this time. The orchestrator's retry \
-               policy or error handler then decides. The run itself is not stopped. A timeout replaces a lease. \
-               off: only the timeout of a pattern such as * applies. never: not even that one",
+        purpose: "Fail an attempt of an activity with DurahubTimeout if it has run for this time. The server then retries it if \
+                  the name has retries, and otherwise the orchestrator sees the failure. The attempt itself is not stopped. \
+                  A timeout replaces a lease",
+        special_values: "off: only the timeout of a pattern such as * applies. never: not even that one",
+        exemption: Some(NEVER),
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.timeout_milliseconds.map(time_or_never_text),
@@ -117,9 +133,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "retry-for",
         value_name: DURATION,
-        help: "Run a failed activity again for this long after its first failure, or forever. The orchestrator sees a failure only \
-               after this time, or when one of its timers fires. off: only the time of a pattern such as * applies. \
-               never: not even that one",
+        purpose: "Retry a failed activity with backoff for this long after its first failure, or forever. The orchestrator sees a \
+                  failure only after this time, or when one of its timers fires",
+        special_values: "off: only the time of a pattern such as * applies. never: not even that one",
+        exemption: Some(NEVER),
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.retry_for_milliseconds.map(retry_time_text),
@@ -128,8 +145,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "retry-except",
         value_name: TEXTS,
-        help: "Do not retry an error whose type or message contains one of these texts, such as CardDeclined,InvalidAddress. \
-               Upper and lower case count. The texts of a pattern apply too. off: none",
+        purpose: "Do not retry an error whose type or message contains one of these texts, such as CardDeclined,InvalidAddress. \
+                  Upper and lower case count. The texts of a pattern apply too",
+        special_values: "off: none",
+        exemption: None,
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| list_text(&limit.retry_except),
@@ -138,8 +157,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "deadline",
         value_name: DURATION,
-        help: "Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new \
-               instances. off: only the deadline of a pattern such as * applies. never: not even that one",
+        purpose: "Cancel an orchestration this long after its planned start. A new or shorter deadline applies only to new \
+                  instances",
+        special_values: "off: only the deadline of a pattern such as * applies. never: not even that one",
+        exemption: Some(NEVER),
         kinds: &[WorkKind::Orchestrator],
         is_per_tag: false,
         get: |limit| limit.deadline_milliseconds.map(time_or_never_text),
@@ -148,8 +169,9 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "once",
         value_name: SWITCH,
-        help: "Let an id run only once: no start replaces an instance that runs or has completed, until it is purged. off: only \
-               the rule of a pattern such as * applies. no: not even that one",
+        purpose: "Let an id run only once: no start replaces an instance that runs or has completed, until it is purged",
+        special_values: "off: only the rule of a pattern such as * applies. no: not even that one",
+        exemption: Some("no"),
         kinds: &[WorkKind::Orchestrator],
         is_per_tag: false,
         get: |limit| limit.once.map(|it| if it { "yes" } else { "no" }.to_owned()),
@@ -158,8 +180,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
     LimitOption {
         name: "batch",
         value_name: COUNT,
-        help: "How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow \
-               operations. off: the number of a pattern applies, or else 100",
+        purpose: "How many operations of an entity a worker gets at once. Their answers return together, so use 1 for slow \
+                  operations",
+        special_values: "off: the number of a pattern applies, or else 100",
+        exemption: None,
         kinds: &[WorkKind::Entity],
         is_per_tag: false,
         get: |limit| limit.batch.map(|it| it.to_string()),

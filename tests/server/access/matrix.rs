@@ -48,6 +48,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.ScheduleService/ListSchedules",
             "/durahub.v1.TaskHubFileService/DiffFile",
             "/durahub.v1.TaskHubFileService/ExportFile",
+            "/durahub.v1.RuleService/ListRules",
             "/durahub.v1.TaskHubHealthService/GetHealth",
         ],
     ),
@@ -106,6 +107,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.TaskHubService/SetSettings",
             "/durahub.v1.TaskHubService/SetLimit",
             "/durahub.v1.TaskHubFileService/ApplyFile",
+            "/durahub.v1.RuleService/ChangeRule",
         ],
     ),
     (

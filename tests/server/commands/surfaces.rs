@@ -26,6 +26,8 @@ hub health --only            | get_health                         | /health/acti
 hub freeze                   | set_settings                       | /settings
 hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention
+hub rule                     | list_limits                        | /limits
+hub rule --timeout           | put_limit                          | /limit-set
 hub handler --on-cancel      | set_settings                       | /handler
 hub limit                    | list_limits                        | /limits
 hub resend                   | resend_activities                  | /resend?name=pay

@@ -69,11 +69,15 @@ impl Api {
     }
 
     pub(crate) async fn export_file(&self, name: &str) -> Result<String, Status> {
-        let not_found =
-            || ErrorReason::HubNotFound.error(format!("Task hub not found: {name:.200}"));
-        let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
+        let hub = self.existing_hub(name).await?;
         let (entries, _) = self.stored_entries(name, &hub, |_| true).await?;
         Ok(entries::to_toml(name, &entries))
+    }
+
+    pub(super) async fn existing_hub(&self, name: &str) -> Result<HubRecord, Status> {
+        let not_found =
+            || ErrorReason::HubNotFound.error(format!("Task hub not found: {name:.200}"));
+        self.read_hub(name).await?.ok_or_else(not_found)
     }
 
     /// Compares a file with its task hub, and changes nothing.
@@ -102,26 +106,47 @@ impl Api {
                 new.insert(at.clone(), entry.clone());
             }
         }
-        let mut plan = Plan::between(&old, &new);
-        check_numbers(&new, plan.limits_after(&limits))?;
-
-        let defaults = self.0.settings.policy.get().retention;
-        let mut deletions =
-            deletions::between(&entries::settings_of(&old), &entries::settings_of(&new), defaults);
-        // The first file of an unused task hub needs no consent.
-        let is_unused = match hub {
-            None => true,
-            Some(_) => !deletions.is_empty() && old.is_empty() && self.has_no_data(name).await?,
-        };
-        if is_unused {
-            deletions.clear();
-        }
-        let (task_hub, is_new) = (name.to_owned(), hub.is_none());
-        plan.report = Report { task_hub, is_new, not_in_file, deletions, warnings, ..plan.report };
+        let mut plan = self.plan_between(name, hub.is_none(), &old, &new, &limits).await?;
+        plan.report = Report { not_in_file, warnings, ..plan.report };
         Ok(plan)
     }
 
-    /// Also returns the limits with their pauses.
+    /// `limits` are the stored ones, with their pauses.
+    pub(super) async fn plan_between(
+        &self,
+        name: &str,
+        is_new: bool,
+        old: &Entries,
+        new: &Entries,
+        limits: &[own::Limit],
+    ) -> Result<Plan, Status> {
+        let mut plan = Plan::between(old, new);
+        check_numbers(new, plan.limits_after(limits))?;
+
+        let defaults = self.0.settings.policy.get().retention;
+        let mut deletions =
+            deletions::between(&entries::settings_of(old), &entries::settings_of(new), defaults);
+        // The first rules of an unused task hub need no consent.
+        if is_new || (!deletions.is_empty() && old.is_empty() && self.has_no_data(name).await?) {
+            deletions.clear();
+        }
+        plan.report = Report { task_hub: name.to_owned(), is_new, deletions, ..plan.report };
+        Ok(plan)
+    }
+
+    /// Returns the entries except the schedules, and the limits with their pauses.
+    pub(super) async fn stored_rules(
+        &self,
+        name: &str,
+        hub: &HubRecord,
+    ) -> Result<(Entries, Vec<own::Limit>), Status> {
+        let settings = hub_response(name, hub, &self.0.settings.policy.get()).settings;
+        let limits: Vec<_> =
+            self.stored_limits(hub.id).await?.into_iter().map(|it| it.settings).collect();
+        Ok((entries::of_stored(settings, limits.iter().cloned()), limits))
+    }
+
+    /// Like [`Api::stored_rules`], with the schedules.
     ///
     /// Each schedule needs a read of its own, and apps can create thousands. So its entry is empty unless it `is_needed`.
     async fn stored_entries(
@@ -130,10 +155,7 @@ impl Api {
         hub: &HubRecord,
         is_needed: impl Fn(&EntryName) -> bool,
     ) -> Result<(Entries, Vec<own::Limit>), Status> {
-        let settings = hub_response(name, hub, &self.0.settings.policy.get()).settings;
-        let limits: Vec<_> =
-            self.stored_limits(hub.id).await?.into_iter().map(|it| it.settings).collect();
-        let mut entries = entries::of_stored(settings, limits.iter().cloned());
+        let (mut entries, limits) = self.stored_rules(name, hub).await?;
         let mut after = String::new();
         loop {
             let page = self
@@ -166,7 +188,7 @@ impl Api {
     }
 
     /// Returns warnings. A deadline must find its handler, and a run of a schedule all rules, which gives the order.
-    async fn execute(
+    pub(super) async fn execute(
         &self,
         name: &str,
         plan: &Plan,
@@ -236,8 +258,8 @@ fn check_numbers(entries: &Entries, limits: usize) -> Result<(), Status> {
     ];
     match numbers.into_iter().find(|(_, count, most)| count > most) {
         Some((what, count, most)) => Err(ErrorReason::LimitReached.error(format!(
-            "with this file, the task hub would have {count} {what}, but it can have {most}; \
-             combine names with *, or remove old entries with --prune"
+            "the task hub would have {count} {what}, but it can have {most}; \
+             combine names with *, or remove old entries with `hub apply --prune`"
         ))),
         None => Ok(()),
     }

@@ -2,6 +2,7 @@
 //!
 //! A file and a stored task hub both become a set of [`entries`]. A [`plan`] is the difference of two such sets, and an
 //! export prints one of them. The server does all of this, so a file gets the same checks as the single commands.
+//! [`rules`] changes single options of one entry in the same way.
 
 mod apply;
 mod deletions;
@@ -10,6 +11,7 @@ mod hints;
 mod options;
 mod plan;
 mod read;
+mod rules;
 mod schedule_options;
 mod schema;
 mod values;
@@ -18,4 +20,5 @@ pub(crate) use super::requests::check_hub_name;
 pub(crate) use apply::NewSchedules;
 pub(crate) use plan::Report;
 pub(crate) use read::task_hub_in;
+pub(crate) use rules::{RULE_FLAGS, RuleList};
 pub(crate) use schema::json_schema;

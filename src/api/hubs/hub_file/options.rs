@@ -1,4 +1,4 @@
-//! The options of each section. The reader, the difference, the export and the JSON Schema all follow this table.
+//! The options of each section. The reader, the difference, the export, the JSON Schema and `hub rule` all follow this table.
 
 use std::sync::LazyLock;
 
@@ -11,10 +11,13 @@ use super::values::{Shape, is_same_key, text_of, texts_of};
 use crate::engine::state::EndRules;
 use crate::input::choice;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, Values};
-use crate::policy::limit_options::{COUNT, LIMIT_OPTIONS, LimitOption, RATE, SWITCH, TEXTS, list};
+use crate::policy::limit_options::{
+    COUNT, LIMIT_OPTIONS, LimitOption, OFF, RATE, SWITCH, TEXTS, list,
+};
 use crate::policy::{handlers, idle_entities};
 
 pub(super) const TASK_HUB: &str = "task_hub";
+pub(super) const UNDOES: &str = "undoes";
 pub(super) const PER_TAG: &str = "per_tag";
 /// The settings of the table `retention` begin with this text.
 pub(super) const RETENTION_PREFIX: &str = "keep-";
@@ -25,7 +28,7 @@ pub(super) const HANDLERS: [(&str, &str); 2] =
 pub(super) struct FileOption {
     pub(super) section: Section,
     pub(super) key: String,
-    pub(super) help: &'static str,
+    pub(super) purpose: &'static str,
     pub(super) shape: Shape,
     place: Place,
 }
@@ -43,8 +46,8 @@ enum Place {
 
 pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
     let mut all = Vec::new();
-    let mut add = |section, name: &str, shape, place, help| {
-        all.push(FileOption { section, key: name.replace('-', "_"), help, shape, place });
+    let mut add = |section, name: &str, shape, place, purpose| {
+        all.push(FileOption { section, key: name.replace('-', "_"), purpose, shape, place });
     };
     for setting in HUB_SETTINGS.iter().filter(|it| it.name != FROZEN) {
         let (section, shape) = match setting.values {
@@ -65,30 +68,31 @@ pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
             _ => Shape::Duration,
         };
         for kind in option.kinds {
-            add(Section::Rules(*kind), option.name, shape, Place::Limit(option), option.help);
+            add(Section::Rules(*kind), option.name, shape, Place::Limit(option), option.purpose);
         }
     }
     let orchestrations = Section::Rules(WorkKind::Orchestrator);
-    let helps = [
-        "The orchestration that starts after a cancel or a deadline. off: none, even if a pattern has one",
-        "The orchestration that starts after a failure or a termination. off: none, even if a pattern has one",
+    let purposes = [
+        "The orchestration that starts after a cancellation or a deadline",
+        "The orchestration that starts after a failure or a termination",
     ];
-    for ((key, prefix), help) in HANDLERS.into_iter().zip(helps) {
-        add(orchestrations, key, Shape::Text, Place::Setting(prefix), help);
+    for ((key, prefix), purpose) in HANDLERS.into_iter().zip(purposes) {
+        add(orchestrations, key, Shape::Text, Place::Setting(prefix), purpose);
     }
     add(
         orchestrations,
-        "undoes",
+        UNDOES,
         Shape::Undoes,
         Place::Undoes,
-        "true: the handlers undo steps, so an instance ends only after them. on_cancel or on_failure: only this one does",
+        "true: the handlers are compensations, which undo steps, so an instance ends only after them. on_cancel or on_failure: \
+         only this handler is one",
     );
     add(
         Section::Rules(WorkKind::Entity),
         "idle",
         Shape::Duration,
         Place::Setting(idle_entities::PREFIX),
-        "Time from the last operation of an entity to its deletion. off: never, even if a pattern has a time",
+        "Time from the last operation of an entity to its deletion",
     );
     for option in SCHEDULE_OPTIONS {
         add(Section::Schedules, option.key, option.shape, Place::Schedule(option), option.help);
@@ -101,6 +105,29 @@ pub(super) fn of(section: Section) -> impl Iterator<Item = &'static FileOption> 
 }
 
 impl FileOption {
+    /// The purpose, and the special values of a file.
+    pub(super) fn help(&self) -> String {
+        match (self.place, self.exemption()) {
+            (Place::Limit(option), _) => option.help(),
+            (_, Some(word)) => format!("{}. {word}: none, even if a pattern has one", self.purpose),
+            (_, None) => self.purpose.to_owned(),
+        }
+    }
+
+    /// Returns the word of a file that exempts a name from the value of a pattern.
+    pub(super) fn exemption(&self) -> Option<&'static str> {
+        match self.place {
+            Place::Limit(option) => option.exemption,
+            Place::Setting(_) if self.section.has_names() => Some(OFF),
+            _ => None,
+        }
+    }
+
+    /// The name of the flag.
+    pub(super) fn flag(&self) -> String {
+        self.key.replace('_', "-")
+    }
+
     /// Returns the tag to which the option applies in a table with `per_tag`. A timeout, for example, applies to all values.
     pub(super) fn tag<'a>(&self, per_tag: &'a str) -> &'a str {
         if matches!(self.place, Place::Limit(it) if it.is_per_tag) { per_tag } else { "" }
@@ -171,7 +198,7 @@ impl FileOption {
                 (option.set)(limit, &self.text_of(value)?)?;
                 match limit.is_paused() {
                     true => {
-                        Err("0 is a pause, and a file has none; use `durahub hub limit --pause`"
+                        Err("0 is a pause, and rules have none; use `durahub hub limit --pause`"
                             .to_owned())
                     }
                     false => Ok(()),
@@ -179,6 +206,21 @@ impl FileOption {
             }
             Place::Schedule(option) => (option.set)(entry.schedule.get_or_insert_default(), value),
         }
+    }
+
+    /// Gives an option of a name its default again.
+    pub(super) fn remove(
+        &self,
+        entry: &mut Entry,
+        at: &EntryName,
+        tag: &str,
+    ) -> Result<(), String> {
+        match self.place {
+            Place::Undoes => entry.settings.retain(|it, _| handlers::marked_rule(it).is_none()),
+            Place::Setting(prefix) => drop(entry.settings.remove(&format!("{prefix}{}", at.name))),
+            Place::Limit(_) | Place::Schedule(_) => self.set(entry, at, tag, &OFF.into())?,
+        }
+        Ok(())
     }
 }
 
@@ -203,7 +245,7 @@ fn set_setting(entry: &mut Entry, prefix: &str, name: &str, text: &str) -> Resul
 }
 
 /// Returns the key of each handler that an entry names, and the setting that would mark it.
-fn marks(entry: &Entry, at: &EntryName) -> Vec<(&'static str, String)> {
+pub(super) fn marks(entry: &Entry, at: &EntryName) -> Vec<(&'static str, String)> {
     let rules = HANDLERS.into_iter().map(|(key, prefix)| (key, format!("{prefix}{}", at.name)));
     rules
         .filter(|(_, rule)| entry.settings.get(rule).is_some_and(|it| handlers::names_handler(it)))
@@ -222,7 +264,7 @@ fn set_undoes(entry: &mut Entry, at: &EntryName, text: &str) -> Result<(), Strin
         _ => return Err(r#"write true, false, "on_cancel" or "on_failure""#.to_owned()),
     }
     if marks.is_empty() {
-        return Err("there is no handler to mark; name it in the same table".to_owned());
+        return Err("there is no handler to mark; name one with on_cancel or on_failure".to_owned());
     }
     entry.settings.extend(marks.into_iter().map(|(_, mark)| (mark, handlers::YES.to_owned())));
     Ok(())

@@ -14,7 +14,7 @@ use crate::api::Api;
 use crate::api::hubs::requests::check_hub_name;
 use crate::engine::read::excerpt;
 use crate::input::{choice, cron, duration, time};
-use crate::policy::limit_options::OFF;
+use crate::policy::limit_options::{NEVER, OFF};
 
 const FILE_BYTES: usize = 4 << 20;
 /// An error must fit into the headers of a response.
@@ -257,11 +257,7 @@ impl Reader<'_> {
                 self.warnings.add(item, &option.key, &warning);
             }
         }
-        let checked = entry.limits.get(tag).map_or(Ok(()), |limit| self.api.check_limit(limit));
-        checked.map_err(|problem| match problem.split_once(": ") {
-            Some((field, remedy)) if is_same_key(field, &option.key) => remedy.to_owned(),
-            _ => problem,
-        })
+        self.api.check_option(option, entry, tag)
     }
 
     fn finish_limits(&mut self, at: &EntryName, tag: &str) -> Result<(), String> {
@@ -293,12 +289,32 @@ impl Reader<'_> {
     }
 }
 
+impl Api {
+    /// Checks the range of an option that has just been set. The error is the remedy.
+    pub(super) fn check_option(
+        &self,
+        option: &FileOption,
+        entry: &Entry,
+        tag: &str,
+    ) -> Result<(), String> {
+        let checked = entry.limits.get(tag).map_or(Ok(()), |limit| self.check_limit(limit));
+        checked.map_err(|problem| match problem.split_once(": ") {
+            Some((field, remedy)) if is_same_key(field, &option.key) => remedy.to_owned(),
+            _ => problem,
+        })
+    }
+}
+
 /// Returns a warning if a valid value probably means something else.
 fn warning(option: &FileOption, entry: &Entry, text: &str) -> Option<String> {
     let key = option.key.as_str();
     match option.shape {
         _ if matches!(key, "timeout" | "deadline" | "retry_for") && choice::is(text, OFF) => Some(
             format!("with off, the {key} of a pattern still applies; for none at all, write never"),
+        ),
+        _ if matches!(key, "on_cancel" | "on_failure") && choice::is(text, NEVER) => Some(
+            "in a file, never is the name of an orchestration; for no handler, write off"
+                .to_owned(),
         ),
         Shape::Duration | Shape::Durations => duration::warning(text),
         Shape::Time => {

@@ -29,7 +29,7 @@ pub(crate) fn json_schema() -> Value {
 
 fn table(section: Section) -> Value {
     let mut properties: Map<_, _> =
-        options::of(section).map(|it| (it.key.clone(), property(it.shape, it.help))).collect();
+        options::of(section).map(|it| (it.key.clone(), property(it.shape, &it.help()))).collect();
     if section.has_tags() {
         let help = "Give each value of this tag its own concurrent and per_second";
         properties.insert(PER_TAG.to_owned(), property(Shape::Text, help));

@@ -3,6 +3,7 @@
 mod advised;
 mod mistakes;
 mod random;
+mod rules;
 mod start;
 
 use harness::TestServer;

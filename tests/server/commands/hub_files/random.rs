@@ -1,8 +1,8 @@
 //! Applies random files to one task hub, between pauses and interrupted applies.
 //!
-//! `HUB_FILES=500 cargo test --test server hub_files::random` applies more files.
+//! `TEST_SEEDS=0..500 cargo test --test server hub_files::random` applies more files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use durahub_proto::own;
@@ -11,7 +11,7 @@ use fastrand::Rng;
 use harness::TestServer;
 use serde_json::{Value, json};
 
-use super::{export, hub, read};
+use super::{command, export, finish, hub, read};
 
 const NAMES: [&str; 6] = ["charge", "*", "import-*", "shop.order", "prüfen", "it's\"odd\""];
 
@@ -120,7 +120,7 @@ async fn a_task_hub_equals_its_last_file_and_keeps_its_pauses() {
         (TestServer::start().await, TestServer::start_with_args(&["--ephemeral"]).await);
     read(&server, "hub create").await;
     let mut paused = BTreeSet::new();
-    for seed in 0..std::env::var("HUB_FILES").map_or(25, |it| it.parse().unwrap()) {
+    for seed in test_seeds::or(0..25) {
         let random = &mut Rng::with_seed(seed);
         let file = configuration(random);
         let text = toml::to_string(&file).unwrap();
@@ -145,5 +145,66 @@ async fn a_task_hub_equals_its_last_file_and_keeps_its_pauses() {
         read(&elsewhere, "hub delete --yes --idempotent").await;
         hub(&elsewhere, "apply", export(&server, "shop").await).await.code(0);
         assert_eq!(read(&elsewhere, "hub export").await, file);
+    }
+}
+
+/// Returns the flags that turn one table into another. `None` is a missing table.
+fn flags_between(old: Option<&Value>, new: Option<&Value>) -> Vec<String> {
+    let keys = [old, new].into_iter().flatten().flat_map(|it| it.as_object().unwrap().keys());
+    let mut flags = Vec::new();
+    for key in keys.collect::<BTreeSet<_>>() {
+        let [before, after] = [old, new].map(|table| table.and_then(|it| it.get(key)));
+        let value = match after {
+            None => "default".to_owned(),
+            Some(Value::String(text)) if text == "off" => "never".to_owned(),
+            Some(Value::String(text)) => text.clone(),
+            Some(other) => other.to_string(),
+        };
+        // A further handler needs `undoes` again.
+        if before != after || key == "undoes" {
+            flags.push(format!("--{}={value}", key.replace('_', "-")));
+        }
+    }
+    flags
+}
+
+/// Returns the tables of an entry by their tags, without the key `per_tag`.
+fn tables(entry: &Value) -> BTreeMap<String, Value> {
+    let all = entry.as_array().cloned().unwrap_or_else(|| vec![entry.clone()]);
+    let mut by_tag = BTreeMap::new();
+    for mut table in all.into_iter().filter(Value::is_object) {
+        let tag = table.as_object_mut().unwrap().remove("per_tag").unwrap_or_default();
+        by_tag.insert(tag.as_str().unwrap_or_default().to_owned(), table);
+    }
+    by_tag
+}
+
+#[tokio::test]
+async fn rules_with_only_the_differing_options_reach_the_same_as_a_file() {
+    let server = TestServer::start_with_args(&["--ephemeral"]).await;
+    let mut file = configuration(&mut Rng::with_seed(0));
+    hub(&server, "apply", toml::to_string(&file).unwrap()).await.code(0);
+    for seed in test_seeds::or(0..25) {
+        println!("seed {seed}");
+        let random = &mut Rng::with_seed(seed);
+        let kinds = [
+            ("orchestration", "orchestrations"),
+            ("activity", "activities"),
+            ("entity", "entities"),
+        ];
+        let (kind, section) = random.choice(kinds).unwrap();
+        let name = random.choice(&NAMES[..3]).unwrap();
+        let entry = rule(random, section);
+        let (old, new) = (tables(&file[section][name]), tables(&entry));
+        for tag in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+            let mut change =
+                command(&server, &["hub", "rule", "shop", "--yes", &format!("--{kind}={name}")]);
+            let flags = flags_between(old.get(tag), new.get(tag));
+            if !flags.is_empty() {
+                finish(change.arg(format!("--per-tag={tag}")).args(flags)).await.code(0);
+            }
+        }
+        file[section][name] = entry;
+        hub(&server, "diff --prune", toml::to_string(&file).unwrap()).await.code(0);
     }
 }

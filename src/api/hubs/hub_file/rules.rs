@@ -1,0 +1,309 @@
+//! Shows and changes single options of a name, for `durahub hub rule`.
+//!
+//! A change is the same as an edit of the name's table in the file, with one difference. In a file, `off` removes a timeout, but
+//! exempts a name from a handler. Here, `default` always removes, `never` always exempts, and `off` is refused.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use durahub_proto::own::{self, WorkKind};
+use serde::{Deserialize, Serialize};
+use toml::Value;
+use tonic::Status;
+
+use super::apply::NewSchedules;
+use super::entries::{Entries, Entry, EntryName, Section};
+use super::hints;
+use super::options::{self, FileOption, OPTIONS, UNDOES};
+use super::plan::Report;
+use super::values::{Shape, is_same_key, texts_of};
+use crate::api::Api;
+use crate::engine::read::excerpt;
+use crate::engine::state::NamePattern;
+use crate::input::{choice, duration};
+use crate::policy::handlers;
+use crate::policy::hub_settings::DEFAULT;
+use crate::policy::limit_options::{NEVER, OFF, list_text};
+
+/// An option as a flag of the command line.
+pub(crate) struct RuleFlag {
+    pub(crate) name: String,
+    pub(crate) help: &'static str,
+    pub(crate) value_name: &'static str,
+    /// Whether the flag alone means true.
+    pub(crate) is_switch: bool,
+    /// `None` if all kinds of work have the option.
+    pub(crate) kind: Option<WorkKind>,
+}
+
+pub(crate) static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
+    let mut flags: Vec<RuleFlag> = Vec::new();
+    for option in OPTIONS.iter() {
+        let Section::Rules(kind) = option.section else { continue };
+        if let Some(shared) = flags.iter_mut().find(|it| it.name == option.flag()) {
+            shared.kind = None;
+            continue;
+        }
+        let value_name = match option.shape {
+            Shape::Number => "NUMBER",
+            Shape::Duration => "DURATION",
+            Shape::Switch => "yes|no",
+            Shape::Texts => "TEXTS",
+            Shape::Undoes => "WHICH",
+            _ => "ORCHESTRATION",
+        };
+        flags.push(RuleFlag {
+            name: option.flag(),
+            help: option.purpose,
+            value_name,
+            is_switch: option.shape == Shape::Undoes,
+            kind: Some(kind),
+        });
+    }
+    flags
+});
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct RuleList {
+    pub(crate) rules: Vec<RuleOption>,
+}
+
+/// One option of a name or a pattern.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RuleOption {
+    pub(crate) kind: String,
+    pub(crate) name: String,
+    pub(crate) per_tag: Option<String>,
+    pub(crate) option: String,
+    /// As it would follow the flag.
+    pub(crate) value: String,
+}
+
+impl Api {
+    /// With a target, lists the options of the name and of each pattern that matches it, the most specific first.
+    pub(crate) async fn list_rules(
+        &self,
+        hub_name: &str,
+        target: Option<&own::RuleTarget>,
+    ) -> Result<RuleList, Status> {
+        let hub = self.existing_hub(hub_name).await?;
+        let (entries, _) = self.stored_rules(hub_name, &hub).await?;
+        let shown = match target {
+            Some(target) => matching(&entries, &entry_name(target)?),
+            None => entries.iter().filter(|(at, _)| at.section.has_names()).collect(),
+        };
+        let rules = shown.into_iter().flat_map(|(at, entry)| options_of(at, entry));
+        Ok(RuleList { rules: rules.collect() })
+    }
+
+    pub(crate) async fn change_rule(
+        &self,
+        hub_name: &str,
+        request: &own::ChangeRuleRequest,
+    ) -> Result<Report, Status> {
+        let at = entry_name(&request.target.clone().unwrap_or_default())?;
+        let typed = typed_options(&at, &request.options).map_err(Status::invalid_argument)?;
+        let hub = self.existing_hub(hub_name).await?;
+        let (old, limits) = self.stored_rules(hub_name, &hub).await?;
+        let mut new = old.clone();
+        let entry = new.entry(at.clone()).or_default();
+        self.edit(entry, &at, &request.per_tag, &typed).map_err(Status::invalid_argument)?;
+
+        let mut plan = self.plan_between(hub_name, false, &old, &new, &limits).await?;
+        plan.report.warnings = warnings(&new, &at, &typed);
+        if request.dry_run || !plan.report.has_changes() {
+            return Ok(plan.report);
+        }
+        if !plan.report.deletions.is_empty() && !request.allows_deletion {
+            return Err(Status::failed_precondition(format!(
+                "nothing has changed, because the rule needs your consent: {}",
+                plan.report.deletions.join("; ")
+            )));
+        }
+        let executed = Box::pin(self.execute(hub_name, &plan, NewSchedules::Active));
+        plan.report.warnings.extend(executed.await?);
+        Ok(plan.report)
+    }
+
+    fn edit(
+        &self,
+        entry: &mut Entry,
+        at: &EntryName,
+        per_tag: &str,
+        typed: &[(&FileOption, &str)],
+    ) -> Result<(), String> {
+        let old_handlers = options::marks(entry, at);
+        for (option, text) in typed {
+            self.edit_option(entry, at, per_tag, option, text)
+                .map_err(|remedy| format!("--{}: {remedy}", option.flag()))?;
+        }
+        // A mark belongs to its handler.
+        let new_handlers = options::marks(entry, at);
+        let is_kept = |mark: &String| new_handlers.iter().any(|(_, it)| it == mark);
+        entry.settings.retain(|it, _| handlers::marked_rule(it).is_none() || is_kept(it));
+
+        // A wrong mark and a missing one can both lead a repair to a second charge, so the user must decide.
+        let has_mark = new_handlers.iter().any(|(_, mark)| entry.settings.contains_key(mark));
+        let has_added_handler = new_handlers.iter().any(|it| !old_handlers.contains(it));
+        if has_mark && has_added_handler && !typed.iter().any(|(it, _)| it.key == UNDOES) {
+            let marked = old_handlers.first().map(|(key, _)| *key);
+            return Err(format!(
+                "--undoes: is missing; add --undoes if both handlers are compensations, or --undoes={} if only the existing one is",
+                marked.unwrap_or_default()
+            ));
+        }
+
+        let sets_grace =
+            typed.iter().any(|(it, text)| it.key == "grace" && !choice::is(text, DEFAULT));
+        entry.limits.retain(|_, limit| limit.is_set());
+        if sets_grace && !entry.limits.contains_key(per_tag) {
+            return Err("--grace: has no effect without a limit; add --concurrent".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The error is the remedy.
+    fn edit_option(
+        &self,
+        entry: &mut Entry,
+        at: &EntryName,
+        per_tag: &str,
+        option: &FileOption,
+        text: &str,
+    ) -> Result<(), String> {
+        if option.tag(per_tag) != per_tag {
+            return Err("is the same for all values of a tag; set it without --per-tag".to_owned());
+        }
+        let words = match option.exemption() {
+            Some(_) => {
+                "write default to remove the name's own value, or never to exempt the name from a pattern"
+            }
+            None => "write default to remove the name's own value",
+        };
+        let value = match option.exemption() {
+            _ if choice::is(text, OFF) => return Err(format!("off is ambiguous; {words}")),
+            _ if choice::is(text, DEFAULT) => return option.remove(entry, at, per_tag),
+            Some(exemption) if choice::is(text, NEVER) => exemption,
+            None if choice::is(text, NEVER) => {
+                return Err(format!("never does not apply to this option; {words}"));
+            }
+            _ => text,
+        };
+        option.remove(entry, at, per_tag)?;
+        // The remedies of the file advise off.
+        option
+            .set(entry, at, per_tag, &value.into())
+            .map_err(|remedy| without_off(&remedy, option))?;
+        self.check_option(option, entry, per_tag)
+    }
+}
+
+/// Replaces the word `off` in a remedy by the word of this command.
+fn without_off(remedy: &str, option: &FileOption) -> String {
+    match option.exemption() {
+        Some(OFF) => remedy.replace(OFF, NEVER),
+        _ => remedy.replace(OFF, DEFAULT),
+    }
+}
+
+fn entry_name(target: &own::RuleTarget) -> Result<EntryName, Status> {
+    let kind = WorkKind::try_from(target.kind).map_err(|_| {
+        Status::invalid_argument("kind: is unknown; use orchestrator, activity or entity")
+    })?;
+    let name = match kind {
+        // People copy the name from an id such as `@chat@1`.
+        WorkKind::Entity => target.name.trim().trim_matches('@'),
+        _ => target.name.trim(),
+    };
+    if name.is_empty() {
+        return Err(Status::invalid_argument(
+            "name: is empty; write a name, or a pattern such as charge-*",
+        ));
+    }
+    Ok(Section::Rules(kind).entry(&name.to_lowercase()))
+}
+
+/// Returns the options in the order of the file, in which `undoes` follows its handlers.
+fn typed_options<'a>(
+    at: &EntryName,
+    typed: &'a BTreeMap<String, String>,
+) -> Result<Vec<(&'static FileOption, &'a str)>, String> {
+    let known = || options::of(at.section);
+    if let Some(key) = typed.keys().find(|key| !known().any(|it| is_same_key(&it.key, key))) {
+        let meant = hints::meant_key(at.section, key);
+        let remedy = match known().find(|it| Some(it.key.as_str()) == meant) {
+            Some(option) => format!("did you mean --{}?", option.flag()),
+            None => format!("use --{}", Vec::from_iter(known().map(FileOption::flag)).join(", --")),
+        };
+        return Err(format!(
+            "--{}: {} have no such option; {remedy}",
+            excerpt(key),
+            at.section.key()
+        ));
+    }
+    let text_of = |option: &FileOption| typed.iter().find(|(key, _)| is_same_key(&option.key, key));
+    Ok(known().filter_map(|it| Some((it, text_of(it)?.1.as_str()))).collect())
+}
+
+/// Returns the entry of a name and those of its patterns, the most specific first.
+fn matching<'a>(entries: &'a Entries, wanted: &EntryName) -> Vec<(&'a EntryName, &'a Entry)> {
+    let of_kind = entries.iter().filter(|(at, _)| at.section == wanted.section);
+    let mut found: Vec<_> =
+        of_kind.filter(|(at, _)| NamePattern(&at.name).matches(&wanted.name)).collect();
+    found.sort_by_key(|(at, _)| Reverse(NamePattern(&at.name).rank()));
+    found
+}
+
+fn options_of(at: &EntryName, entry: &Entry) -> Vec<RuleOption> {
+    let mut found = Vec::new();
+    for tag in entry.tags() {
+        for option in options::of(at.section) {
+            found.extend(option.get(entry, at, tag).map(|value| RuleOption {
+                kind: options::target(at, tag).kind_name().to_owned(),
+                name: at.name.clone(),
+                per_tag: (!tag.is_empty()).then(|| tag.to_owned()),
+                option: option.key.clone(),
+                value: flag_text(option, &value),
+            }));
+        }
+    }
+    found
+}
+
+/// Turns a value of the file into the text that would follow its flag.
+fn flag_text(option: &FileOption, value: &Value) -> String {
+    let texts = texts_of(value).unwrap_or_default();
+    let text = match (option.shape, value) {
+        (Shape::Texts, _) => list_text(&texts).unwrap_or_default(),
+        (_, Value::Boolean(true)) => "yes".to_owned(),
+        (_, Value::Boolean(false)) => "no".to_owned(),
+        _ => texts.concat(),
+    };
+    if option.exemption() == Some(&text) { NEVER.to_owned() } else { text }
+}
+
+/// Warns of a probable mistake in a duration, and of a pattern that applies in place of a removed value.
+fn warnings(entries: &Entries, at: &EntryName, typed: &[(&FileOption, &str)]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (option, text) in typed {
+        if option.shape == Shape::Duration {
+            warnings.extend(duration::warning(text));
+        }
+        if !choice::is(text, DEFAULT) || option.exemption().is_none() {
+            continue;
+        }
+        let inherited = matching(entries, at).into_iter().find_map(|(pattern, entry)| {
+            Some((pattern, flag_text(option, &option.get(entry, pattern, "")?)))
+        });
+        if let Some((pattern, value)) = inherited.filter(|(_, value)| value != NEVER) {
+            let flag = option.flag();
+            warnings.push(format!(
+                "{} has --{flag} {value}, which applies now; to exempt {}, use --{flag} never",
+                pattern.name, at.name
+            ));
+        }
+    }
+    warnings
+}

@@ -1,0 +1,188 @@
+//! `durahub hub rule`: shows and changes the options of one name. The server reads the values, as it does for a file.
+
+use std::collections::BTreeMap;
+
+use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
+use durahub_proto::own::rule_service_client::RuleServiceClient;
+use durahub_proto::own::{self, WorkKind};
+use tonic::{Code, Response, Status};
+
+use super::connect::{Connection, Output, ServerArgs};
+use super::failure::{Failure, Reason};
+use super::hub_file::changes_text;
+use super::hub_name::HubFlag;
+use super::{confirm, json, output};
+use crate::api::hubs::hub_file::{RULE_FLAGS, Report, RuleList};
+
+const EXAMPLES: &str = "Special values:
+  default  removes the name's own value, so that a pattern or the default applies
+  never    exempts the name from a pattern's timeout, deadline, retries, once, handler or idle time
+
+Examples:
+  durahub hub rule default
+  durahub hub rule default --activity charge
+  durahub hub rule default --activity '*' --retry-for 1d --timeout 10m
+  durahub hub rule default --activity export --timeout never
+  durahub hub rule default --activity charge --concurrent 5 --retry-except CardDeclined
+  durahub hub rule default --orchestration order --on-cancel undo_order --on-failure undo_order --undoes
+  durahub hub rule default --orchestration order --deadline default";
+
+/// Arguments of `durahub hub rule`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+#[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"])))]
+#[command(group(ArgGroup::new("change").args(flag_names()).multiple(true).requires("target")))]
+pub(super) struct RuleArgs {
+    /// Name of the task hub.
+    hub: Option<String>,
+    /// The activities with this name. In a name, * stands for any text, and case does not matter.
+    #[arg(long, value_name = "NAME")]
+    activity: Option<String>,
+    /// The orchestrations with this name.
+    #[arg(long, value_name = "NAME")]
+    orchestration: Option<String>,
+    /// The entities with this name.
+    #[arg(long, value_name = "NAME")]
+    entity: Option<String>,
+    /// Give each value of this tag its own --concurrent and --per-second.
+    #[arg(long, value_name = "TAG", requires = "change")]
+    per_tag: Option<String>,
+    /// Confirm a change that can delete data, such as a shorter idle time.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    options: OptionArgs,
+}
+
+/// One flag for each option of the file. The map has the typed values.
+#[derive(Debug)]
+struct OptionArgs(BTreeMap<String, String>);
+
+impl Args for OptionArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command.args(RULE_FLAGS.iter().map(|flag| {
+            let heading = match flag.kind {
+                None => "Limits",
+                Some(WorkKind::Activity) => "Activities",
+                Some(WorkKind::Orchestrator) => "Orchestrations",
+                Some(WorkKind::Entity) => "Entities",
+            };
+            let argument = Arg::new(&*flag.name).long(&*flag.name).help_heading(heading);
+            let argument = argument.value_name(flag.value_name).help(flag.help);
+            match flag.is_switch {
+                true => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
+                false => argument,
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for OptionArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let value = |name: &str| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()));
+        Ok(Self(flag_names().filter_map(value).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|new| self.0.extend(new.0))
+    }
+}
+
+fn flag_names() -> impl Iterator<Item = &'static str> {
+    RULE_FLAGS.iter().map(|it| &*it.name)
+}
+
+pub(super) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> anyhow::Result<()> {
+    let RuleArgs {
+        hub,
+        activity,
+        orchestration,
+        entity,
+        per_tag,
+        yes,
+        options: OptionArgs(options),
+    } = args;
+    let names = [
+        (WorkKind::Activity, activity),
+        (WorkKind::Orchestrator, orchestration),
+        (WorkKind::Entity, entity),
+    ];
+    let target = names
+        .into_iter()
+        .find_map(|(kind, name)| Some(own::RuleTarget { kind: kind.into(), name: name? }));
+    if options.is_empty() {
+        return list(server, &flag.select_or_default(server, hub)?, target).await;
+    }
+    let request = own::ChangeRuleRequest {
+        target,
+        per_tag: per_tag.unwrap_or_default(),
+        options: options.into_iter().collect(),
+        allows_deletion: yes,
+        dry_run: false,
+    };
+    change(server, &flag.select(server, hub)?, request).await
+}
+
+async fn list(
+    server: &ServerArgs,
+    hub: &str,
+    target: Option<own::RuleTarget>,
+) -> anyhow::Result<()> {
+    let answer = connect(server, hub).await?.list_rules(own::ListRulesRequest { target }).await;
+    let list: RuleList = json::parse(answer)?;
+    if server.output == Output::Json {
+        return json::print(&list);
+    }
+    output::print(&output::list(["KIND", "NAME", "OPTION", "VALUE"], &list.rules, |it| {
+        let tag = it.per_tag.as_ref().map(|tag| format!(" for each {tag}")).unwrap_or_default();
+        [&it.kind, &it.name, &it.option, &format!("{}{tag}", it.value)]
+            .map(|cell| output::escape_controls(cell))
+    }))
+}
+
+async fn change(
+    server: &ServerArgs,
+    hub: &str,
+    mut request: own::ChangeRuleRequest,
+) -> anyhow::Result<()> {
+    let mut rpc = connect(server, hub).await?;
+    let mut answer = rpc.change_rule(request.clone()).await;
+    if !request.allows_deletion
+        && answer.as_ref().is_err_and(|it| it.code() == Code::FailedPrecondition)
+    {
+        let preview = own::ChangeRuleRequest { dry_run: true, ..request.clone() };
+        let deletions = report_of(rpc.change_rule(preview).await)?.deletions;
+        if !deletions.is_empty() {
+            deletions.iter().for_each(|it| {
+                output::note(&format!("with this rule, {it}, which is sooner than before"))
+            });
+            confirm::ask(&format!("Change task hub {hub}?"), "shorter idle time")?;
+            request.allows_deletion = true;
+            answer = rpc.change_rule(request).await;
+        }
+    }
+    let report = report_of(answer)?;
+    report.warnings.iter().for_each(|warning| output::note(warning));
+    match server.output {
+        Output::Json => json::print(&report),
+        Output::Table if report.has_changes() => output::print(&changes_text(&report)),
+        Output::Table => output::print(&format!("task hub {hub} already has this rule\n")),
+    }
+}
+
+fn report_of(answer: Result<Response<own::JsonResponse>, Status>) -> anyhow::Result<Report> {
+    match answer {
+        Err(status) if status.code() == Code::InvalidArgument => {
+            Err(Failure::new(Reason::Usage, status.message()).into())
+        }
+        answer => json::parse(answer),
+    }
+}
+
+async fn connect(server: &ServerArgs, hub: &str) -> Result<RuleServiceClient<Connection>, Failure> {
+    Ok(RuleServiceClient::new(server.connect(Some(hub)).await?))
+}
