@@ -12,7 +12,7 @@
 //!   balance that it writes. At the end no account is locked, and no operation waits;
 //! - L1, L3: after the last kill every transfer ends, although work was lost with workers and server.
 //!
-//! `DURAHUB_BANK_CYCLES` is the number of kills (default 20). `DURAHUB_BANK_SEED` fixes the load and the moments of
+//! `DURAHUB_BANK_CYCLES` is the number of kills (default 20). `TEST_SEEDS` fixes the load and the moments of
 //! the kills, but not the order in which the processes run.
 
 use std::sync::Arc;
@@ -44,9 +44,9 @@ pub(crate) fn setting(name: &str) -> Option<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn transfers_keep_the_total_and_release_all_locks() {
     let cycles = setting("DURAHUB_BANK_CYCLES").unwrap_or(20);
-    let seed = setting("DURAHUB_BANK_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let seed = test_seeds::one().unwrap_or_else(|| fastrand::u64(..1_000_000));
     let repeat = format!(
-        "DURAHUB_BANK_SEED={seed} DURAHUB_BANK_CYCLES={cycles} cargo test -p durahub-long-tests bank"
+        "TEST_SEEDS={seed} DURAHUB_BANK_CYCLES={cycles} cargo test -p durahub-long-tests bank"
     );
     let began = Instant::now();
     let mut random = fastrand::Rng::with_seed(seed);

@@ -18,7 +18,7 @@
 //! before it was written, but not data that was acknowledged before it was synced to disk. Only a power failure would
 //! show the latter.
 //!
-//! `DURAHUB_CRASH_CYCLES` is the number of kills (default 30). `DURAHUB_CRASH_SEED` fixes the load and the moments of
+//! `DURAHUB_CRASH_CYCLES` is the number of kills (default 30). `TEST_SEEDS` fixes the load and the moments of
 //! the kills, but not the order in which the processes run. Repeat a failing seed several times.
 
 use std::sync::Arc;
@@ -44,13 +44,13 @@ const DRAIN: Duration = Duration::from_secs(60);
 #[test]
 fn acknowledged_work_survives_kill_9() {
     let cycles: u64 = setting("DURAHUB_CRASH_CYCLES").unwrap_or(30);
-    let seed: u64 = setting("DURAHUB_CRASH_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000));
+    let seed: u64 = test_seeds::one().unwrap_or_else(|| fastrand::u64(..1_000_000));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     if let Err(failure) = runtime.block_on(crash(cycles, seed)) {
         panic!(
             "{failure:#}\n\nto repeat:\n  \
-             DURAHUB_CRASH_SEED={seed} DURAHUB_CRASH_CYCLES={cycles} cargo test -p durahub-long-tests crash::acknowledged\n"
+             TEST_SEEDS={seed} DURAHUB_CRASH_CYCLES={cycles} cargo test -p durahub-long-tests crash::acknowledged\n"
         );
     }
 }

@@ -1,8 +1,8 @@
 //! Deterministic simulation: a cluster, its clients and its faults run in one thread, and a seed determines everything.
 //!
 //! ```text
-//! DURAHUB_SEED=17 cargo test -p durahub-simulation --test simulation one_seed -- --ignored --nocapture
-//! DURAHUB_SEEDS=5000 cargo test -p durahub-simulation --profile simulation --test simulation random_faults
+//! TEST_SEEDS=17 cargo test -p durahub-simulation --test simulation one_seed -- --ignored --nocapture
+//! TEST_SEEDS=0..5000 cargo test -p durahub-simulation --profile simulation --test simulation random_faults
 //! ```
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
@@ -54,18 +54,18 @@ use durahub_cluster::testing::Mistake;
 use parking_lot::Mutex;
 use world::Scenario;
 
-/// The seeds without `DURAHUB_SEEDS`.
+/// The seeds without `TEST_SEEDS`.
 const DEFAULT_SEEDS: Range<u64> = 0..30;
 /// The simulation must find each known mistake within these seeds.
 const SEEDS_PER_MISTAKE: Range<u64> = 0..500;
 /// A seed that needs more real time is in an endless loop.
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs the seed `DURAHUB_SEED`. The other tests start this test as a new process, because libraries keep global state.
+/// Runs the seed `TEST_SEEDS`. The other tests start this test as a new process, because libraries keep global state.
 #[test]
-#[ignore = "needs DURAHUB_SEED"]
+#[ignore = "needs TEST_SEEDS"]
 fn one_seed() {
-    let seed = env::var("DURAHUB_SEED").expect("DURAHUB_SEED is set").parse().expect("a number");
+    let seed = test_seeds::one().expect("TEST_SEEDS is set");
     if let Ok(name) = env::var("DURAHUB_MISTAKE") {
         let mistake = Mistake::ALL.into_iter().find(|mistake| format!("{mistake:?}") == name);
         mistake
@@ -100,7 +100,7 @@ struct Failure {
 
 /// Runs a seed in a new process, optionally with one more variable. Returns its fingerprint.
 fn run_seed(seed: u64, variable: Option<(&str, String)>) -> Result<String, Failure> {
-    let mut variables = vec![("DURAHUB_SEED", seed.to_string())];
+    let mut variables = vec![(test_seeds::VARIABLE, seed.to_string())];
     variables.extend(variable);
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["one_seed", "--exact", "--ignored", "--nocapture"]).envs(variables.clone());
@@ -144,23 +144,15 @@ fn expect_all_to_pass(seeds: Range<u64>, variable: Option<(&str, String)>) {
     assert!(failed.is_empty(), "of the seeds {seeds:?}, {failed:?} have failed");
 }
 
-/// `DURAHUB_SEEDS` is a number of seeds, or a range such as `5000..6000`.
-fn seeds_or(default: Range<u64>) -> Range<u64> {
-    env::var("DURAHUB_SEEDS").map_or(default, |text| {
-        let (first, end) = text.split_once("..").unwrap_or(("0", &text));
-        first.parse().expect("a number")..end.parse().expect("a number")
-    })
-}
-
 #[test]
 fn random_faults_violate_no_invariant() {
-    expect_all_to_pass(seeds_or(DEFAULT_SEEDS), None);
+    expect_all_to_pass(test_seeds::or(DEFAULT_SEEDS), None);
 }
 
 /// The seed has three nodes.
 #[test]
 fn random_faults_with_cold_rows_violate_no_invariant() {
-    expect_all_to_pass(seeds_or(1..2), Some(("DURAHUB_COLD_ROWS", "1".into())));
+    expect_all_to_pass(test_seeds::or(1..2), Some(("DURAHUB_COLD_ROWS", "1".into())));
 }
 
 /// R2.5, R2.34, R2.36, R5.16, R7.3. The three seeds have one, three and five nodes.

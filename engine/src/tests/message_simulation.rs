@@ -7,8 +7,6 @@
 //! - every child has one result (S9);
 //! - no message or work waits;
 //! - a replay of the log of each partition produces the same rows (S13).
-//!
-//! The environment variable `DURAHUB_MESH_SEED` selects a single seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +40,7 @@ fn messages_arrive_once_and_in_order() {
         ("rewind", 100),
         ("continue-as-new", 100),
     ];
-    run_cases("DURAHUB_MESH_SEED", 500, &required, |seed| {
+    run_cases(500, &required, |seed| {
         let mut simulation = MessageSimulation::with_seed(seed);
         simulation.run();
         simulation.counts

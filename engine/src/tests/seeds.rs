@@ -43,36 +43,23 @@ impl Counts {
     }
 }
 
-/// Runs `case` once for each seed in `0..cases`. If the environment variable `variable` contains a seed, runs only that
-/// seed.
-///
-/// Only `DURAHUB_CASES_PERCENT` of the cases run. The default is 10, or 100 with the feature `slow-tests`.
+/// Runs `case` once for each seed in `0..cases`, or for those of `TEST_SEEDS`. Without the feature `slow-tests`, a tenth of the
+/// cases run.
 ///
 /// `required` checks coverage if all cases run. For each `(kind, n)`, they must count `kind` more than `n` times together.
-pub(crate) fn run_cases(
-    variable: &str,
-    cases: u64,
-    required: &[(&str, u64)],
-    case: fn(u64) -> Counts,
-) {
-    if let Some(seed) = setting(variable) {
-        case(seed);
-        return;
-    }
-    let default = if cfg!(feature = "slow-tests") { 100 } else { 10 };
-    let percent = setting("DURAHUB_CASES_PERCENT").unwrap_or(default);
-    let cases = cases * percent / 100;
+pub(crate) fn run_cases(cases: u64, required: &[(&str, u64)], case: fn(u64) -> Counts) {
+    let seeds = test_seeds::or(0..if cfg!(feature = "slow-tests") { cases } else { cases / 10 });
     let mut total = Counts::default();
-    for seed in 0..cases {
+    for seed in seeds.clone() {
         match catch_unwind(|| case(seed)) {
             Ok(counts) => counts.0.into_iter().for_each(|(kind, number)| total.add(kind, number)),
             Err(panic) => {
-                eprintln!("to run this case alone, set {variable}={seed}");
+                eprintln!("to run this case alone, set TEST_SEEDS={seed}");
                 resume_unwind(panic);
             }
         }
     }
-    if percent < 100 {
+    if seeds.start > 0 || seeds.end < cases {
         return;
     }
     for (kind, number) in required {
@@ -88,13 +75,4 @@ pub(crate) fn command_set_of(seed: u64) -> u32 {
         3 => 0,
         _ => crate::command::COMMAND_SET,
     }
-}
-
-/// Reads a number from an environment variable.
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the variable selects test cases; no replica reads it"
-)]
-fn setting(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().map(|value| value.parse().expect("the variable holds a number"))
 }

@@ -120,7 +120,7 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn turn_commits_only_behind_its_event() {
-    run_cases("DURAHUB_SPECULATION_SEED", 1000, &[("accepted", 1000), ("overtaken", 1000)], case);
+    run_cases(1000, &[("accepted", 1000), ("overtaken", 1000)], case);
 }
 
 #[test]

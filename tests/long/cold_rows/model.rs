@@ -1,7 +1,7 @@
 //! Changes instances at random, and kills nodes during their moves and merges. The test keeps the expected instances in a map.
 //!
 //! At each restart, the test turns `storage.cold_rows` on or off at random. After each round, it compares lists, searches and
-//! histories with the map. At the end, it restores a backup and compares again. `DURAHUB_MODEL_SEED` repeats the changes of an
+//! histories with the map. At the end, it restores a backup and compares again. `TEST_SEEDS` repeats the changes of an
 //! earlier run, and `DURAHUB_MODEL_ROUNDS` sets the number of rounds.
 
 use std::collections::BTreeMap;
@@ -239,8 +239,8 @@ async fn kill_and_restart(cluster: &mut Cluster, id: u64, random: &mut Rng) -> b
 }
 
 async fn check(members: u64) {
-    let seed = setting("DURAHUB_MODEL_SEED").unwrap_or_else(|| fastrand::u64(..1_000_000));
-    println!("DURAHUB_MODEL_SEED={seed}");
+    let seed = test_seeds::one().unwrap_or_else(|| fastrand::u64(..1_000_000));
+    println!("TEST_SEEDS={seed}");
     let mut random = Rng::with_seed(seed);
     let options = ClusterOptions { members, partitions: 2, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;

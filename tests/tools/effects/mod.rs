@@ -5,7 +5,7 @@
 //!
 //! The tests `holds_*` have bugs that are held and fixed, terminations that are taken back, and kept generations.
 //!
-//! `EFFECT_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
+//! `TEST_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
 //! tests of cancels, of the ledger and of subscriptions also kill nodes.
 
 use std::ops::Range;
@@ -27,7 +27,7 @@ const KINDS_WITH_KILLS: [&str; 6] =
     ["cancels", "ledger", "races", "hidden-ends", "held-ledger", "subscriptions"];
 
 /// `run.py` lists the values of `kind`.
-async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
+async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u64>) {
     let mut command = Command::new("python3");
     command.arg(Path::new(ROOT).join("tests/tools/effects/run.py"));
     command.current_dir(worker.get_current_dir().unwrap_or_else(|| Path::new(ROOT)));
@@ -35,26 +35,19 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u32>) {
 }
 
 /// `kind` is `races` or `hidden-ends`. This script has its own worker.
-async fn run_races(kind: &str, default_seeds: Range<u32>) {
+async fn run_races(kind: &str, default_seeds: Range<u64>) {
     let sdk = Sdk::python();
     sdk.install();
     run_script(sdk.command("../../effects/race_run.py"), kind, default_seeds, None).await;
 }
 
-fn seeds(default_seeds: Range<u32>) -> Range<u32> {
-    std::env::var("EFFECT_SEEDS").map_or(default_seeds, |text| {
-        let (first, end) = text.split_once("..").expect("EFFECT_SEEDS is FIRST..END");
-        first.parse().unwrap()..end.parse().unwrap()
-    })
-}
-
 async fn run_script(
     mut command: Command,
     kind: &str,
-    default_seeds: Range<u32>,
+    default_seeds: Range<u64>,
     worker: Option<Command>,
 ) {
-    let seeds = seeds(default_seeds);
+    let seeds = test_seeds::or(default_seeds);
     let mut cluster = None;
     let server;
     let nodes = if std::env::var("EFFECT_NODES").is_ok_and(|count| count == "3") {
@@ -91,7 +84,7 @@ async fn run_script(
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-async fn run_with_sdk(kind: &str, sdk: Sdk, worker: &str, seeds: Range<u32>) {
+async fn run_with_sdk(kind: &str, sdk: Sdk, worker: &str, seeds: Range<u64>) {
     sdk.install();
     run_programs(kind, sdk.command(Path::new("../../effects").join(worker)), seeds).await;
 }
@@ -172,7 +165,7 @@ fn holds_across_restores() {
     let sdk = Sdk::python();
     sdk.install();
     let worker = sdk.command("../../effects/subscription_worker.py");
-    let seeds = seeds(0..16);
+    let seeds = test_seeds::or(0..16);
     let mut command = Command::new("python3");
     command.arg(Path::new(ROOT).join("tests/tools/effects/restores.py"));
     command.arg(harness::binary()).arg(format!("{seeds:?}"));

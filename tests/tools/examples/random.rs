@@ -11,12 +11,13 @@ fn play(nodes: usize, flags: &[&str]) -> Output {
     let mut command = python("tests.tools.examples.run");
     command.arg(harness::binary());
     command.args((0..=3 * nodes).map(|_| harness::ports::free().to_string())).args(flags);
-    for (variable, flag) in
-        [("SHOP_ORDERS", "--orders"), ("SHOP_SEED", "--seed"), ("SHOP_FOLDER", "--folder")]
-    {
+    for (variable, flag) in [("SHOP_ORDERS", "--orders"), ("SHOP_FOLDER", "--folder")] {
         if let Ok(value) = std::env::var(variable) {
             command.arg(flag).arg(value);
         }
+    }
+    if let Some(seed) = test_seeds::one() {
+        command.arg("--seed").arg(seed.to_string());
     }
     // The program has shorter limits of its own, after which it stops its servers.
     let output = output_time(PROGRAM_LIMIT * 6, &mut command).unwrap();

@@ -14,12 +14,12 @@ public sealed class Generator(int seed, string app)
 
     public ProgramStep[] Generate() => Generation(depth: 0);
 
-    /// <summary>Returns the range in <c>PROGRAM_SEEDS</c>, or else the usual one.</summary>
+    /// <summary>Returns the seed or the range in <c>TEST_SEEDS</c>, or else the usual one.</summary>
     public static int[] Seeds(string usual)
     {
-        string range = Environment.GetEnvironmentVariable("PROGRAM_SEEDS") ?? usual;
+        string range = Environment.GetEnvironmentVariable("TEST_SEEDS") ?? usual;
         int[] bounds = [.. range.Split("..").Select(it => int.Parse(it, CultureInfo.InvariantCulture))];
-        return [.. Enumerable.Range(bounds[0], bounds[1] - bounds[0])];
+        return bounds is [int first, int end] ? [.. Enumerable.Range(first, end - first)] : bounds;
     }
 
     public static string Describe(ProgramStep[] steps) => string.Join("; ", steps.Select(it =>

@@ -4,7 +4,7 @@ using Xunit.Abstractions;
 namespace Durahub.Tests.RandomPrograms;
 
 /// <summary>
-/// Random programs give the same results on Durahub as on Microsoft's provider for Azure Storage. <c>PROGRAM_SEEDS=8..500</c>
+/// Random programs give the same results on Durahub as on Microsoft's provider for Azure Storage. <c>TEST_SEEDS=8..500</c>
 /// chooses other programs. These tests need both cores, so no other runs beside them.
 /// </summary>
 [Collection(nameof(RandomProgramTests))]
@@ -38,7 +38,7 @@ public sealed class RandomProgramTests(ITestOutputHelper output)
             {
                 int shortest = wrong.MinBy(it => Numbers(programs[it]).Count());
                 (ProgramStep[] program, Difference difference) = await ShrinkAsync(comparison, programs[shortest], found[shortest][0]);
-                Assert.Fail($"PROGRAM_SEEDS={seeds[shortest]}..{seeds[shortest] + 1} shrinks to: {Generator.Describe(program)}\n  {difference}");
+                Assert.Fail($"TEST_SEEDS={seeds[shortest]} shrinks to: {Generator.Describe(program)}\n  {difference}");
             }
 
             // An interpreter that always fails would do so on both providers.

@@ -186,10 +186,5 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn an_orchestration_that_continues_as_new_handles_each_event_of_a_backlog() {
-    run_cases(
-        "DURAHUB_BACKLOG_SEED",
-        30,
-        &[("end of a pause", 100), ("timer in a backlog", 100)],
-        case,
-    );
+    run_cases(30, &[("end of a pause", 100), ("timer in a backlog", 100)], case);
 }

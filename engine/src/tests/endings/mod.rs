@@ -8,8 +8,6 @@
 //! - [`hashes`] compares the results of the released command sets with recorded ones.
 //!
 //! The hashes depend on each random number. So a new kind of step may draw numbers only if the simulation has its feature.
-//!
-//! The environment variable `DURAHUB_ENDINGS_SEED` selects a single seed.
 
 mod checks;
 mod hashes;
@@ -50,7 +48,7 @@ fn every_orchestration_ends_in_the_right_order() {
         ("dropped event", 20),
         ("kept generation", 50),
     ];
-    run_cases("DURAHUB_ENDINGS_SEED", 450, &required, |seed| {
+    run_cases(450, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));
         simulation.run();
         simulation.counts

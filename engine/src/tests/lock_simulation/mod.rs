@@ -13,8 +13,6 @@
 //!
 //! At the end, no account is locked and no operation waits. The sum of all accounts is the amount that clients have
 //! paid in. A replay of the log of each partition produces the same rows (S13).
-//!
-//! The environment variable `DURAHUB_LOCKS_SEED` selects a single seed.
 
 mod actions;
 mod ends;
@@ -70,7 +68,7 @@ fn locks_exclude_each_other_and_end_with_their_owner() {
         "expired account",
         "operation of the lock owner",
     ];
-    run_cases("DURAHUB_LOCKS_SEED", 300, &required.map(|kind| (kind, 50)), |seed| {
+    run_cases(300, &required.map(|kind| (kind, 50)), |seed| {
         let mut simulation = LockSimulation::with_seed(seed);
         simulation.run();
         simulation.counts

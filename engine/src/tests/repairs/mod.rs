@@ -252,5 +252,5 @@ fn run_case(seed: u64) -> Counts {
 fn random_repairs_never_break_a_replay_or_repeat_an_unnamed_step() {
     let required =
         [("rewind", 1000), ("reset", 1000), ("refusal", 500), ("refusal by a child", 50)];
-    run_cases("DURAHUB_REPAIR_SEED", 1000, &required, run_case);
+    run_cases(1000, &required, run_case);
 }

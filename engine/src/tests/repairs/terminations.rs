@@ -86,5 +86,5 @@ fn run_case(seed: u64) -> Counts {
 #[test]
 fn a_reset_to_the_end_repeats_no_completed_step() {
     let required = [("reset", 500), ("terminated child", 100), ("too early", 10)];
-    run_cases("DURAHUB_TERMINATION_SEED", 400, &required, run_case);
+    run_cases(400, &required, run_case);
 }

@@ -62,7 +62,7 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn each_change_counts_once_and_never_reaches_a_later_run() {
-    run_cases("DURAHUB_CHANGE_SEED", 100, &[("repeated purge", 50)], case);
+    run_cases(100, &[("repeated purge", 50)], case);
 }
 
 #[test]

@@ -110,10 +110,5 @@ fn case(seed: u64) -> Counts {
 
 #[test]
 fn each_request_counts_once_through_new_runs_and_repartitions() {
-    run_cases(
-        "DURAHUB_REQUEST_SEED",
-        200,
-        &[("next run", 200), ("ended call", 200), ("expired run", 200)],
-        case,
-    );
+    run_cases(200, &[("next run", 200), ("ended call", 200), ("expired run", 200)], case);
 }

@@ -204,5 +204,5 @@ fn searches_equal_scans_and_deletions_take_exactly_their_rows() {
         ("record with both layouts", 100),
         ("shared generation", 100),
     ];
-    run_cases("DURAHUB_SEARCH_SEED", 20, &required, run_case);
+    run_cases(20, &required, run_case);
 }

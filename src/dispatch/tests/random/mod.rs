@@ -1,5 +1,5 @@
 //! Random items end or block their workers, and workers freeze. The tests check the bounds of `docs/internals/dispatch.md`, on one node
-//! and on three. `DURAHUB_QUEUE_SEEDS=500` runs more cases than usual.
+//! and on three. `TEST_SEEDS=0..500` runs more cases than usual.
 
 mod names;
 mod world;
@@ -12,7 +12,7 @@ use super::*;
 const MINUTE: i64 = 60 * SECOND;
 
 fn run_cases(usual: u64, case: impl Fn(&mut World)) {
-    for seed in 0..std::env::var("DURAHUB_QUEUE_SEEDS").map_or(usual, |it| it.parse().unwrap()) {
+    for seed in test_seeds::or(0..usual) {
         println!("seed {seed}");
         case(&mut World::new(seed));
     }

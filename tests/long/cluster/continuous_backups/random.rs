@@ -1,7 +1,7 @@
 //! The random test of the archive: payments run beside faults, and afterwards each listed time must restore.
 //!
 //! `DURAHUB_ARCHIVE_FAULTS` is the number of faults (default: one of each kind), and `DURAHUB_ARCHIVE_MOMENTS` the number of
-//! moments whose content the test checks (default 3). `DURAHUB_ARCHIVE_SEED` fixes the choice of both.
+//! moments whose content the test checks (default 3). `TEST_SEEDS` fixes the choice of both.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -203,8 +203,8 @@ fn workers(cluster: &Cluster, history: &Arc<RecordedHistory>) -> JoinSet<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
-    let seed = setting("DURAHUB_ARCHIVE_SEED", fastrand::u64(..1_000_000));
-    eprintln!("DURAHUB_ARCHIVE_SEED={seed}");
+    let seed = test_seeds::one().unwrap_or_else(|| fastrand::u64(..1_000_000));
+    eprintln!("TEST_SEEDS={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
     let began = Instant::now();
     let mut world = World::start(random.fork()).await;

@@ -75,6 +75,5 @@ fn run(seed: u64) {
 
 #[test]
 fn rows_match_a_map() {
-    let seeds = std::env::var("DURAHUB_COLD_SEEDS").map_or(1, |it| it.parse().unwrap());
-    (0..seeds).for_each(run);
+    test_seeds::or(0..1).for_each(run);
 }
