@@ -100,7 +100,7 @@ fn describe_leader(leader: Option<u64>) -> String {
 pub enum StartError {
     /// The data folder cannot be created, read or written.
     #[error(
-        "the data folder {} cannot be used ({cause}): check that it exists and that this user may write to it",
+        "the data directory {} cannot be used ({cause}): check that it exists and that this user may write to it",
         .path.display()
     )]
     Folder {
@@ -111,7 +111,7 @@ pub enum StartError {
     },
     /// Another process uses the data folder.
     #[error(
-        "the data folder {} is in use by another process: stop that process or choose another --data-dir",
+        "the data directory {} is in use by another process: stop that process or choose another --data-dir",
         .path.display()
     )]
     InUse {
@@ -120,7 +120,7 @@ pub enum StartError {
     },
     /// A restore would replace the data of a node.
     #[error(
-        "the data folder {} contains data, and a restore never replaces data: choose an empty --data-dir",
+        "the data directory {} contains data, and a restore never replaces data: choose an empty --data-dir",
         .path.display()
     )]
     NotEmpty {
@@ -129,7 +129,7 @@ pub enum StartError {
     },
     /// A restore into the data folder has ended too early.
     #[error(
-        "the restore into the data folder {} was interrupted: run `durahub restore` again, or delete the folder",
+        "the restore into the data directory {} was interrupted: run `durahub restore` again, or delete the directory",
         .path.display()
     )]
     UnfinishedRestore {
@@ -138,8 +138,8 @@ pub enum StartError {
     },
     /// A newer version wrote the data folder.
     #[error(
-        "the data folder {} has format {found}, but this version can read formats up to {known} only: start the \
-         newer version of durahub that wrote the folder",
+        "the data directory {} has format {found}, but this version can read formats up to {known} only: start the \
+         newer version of durahub that wrote the directory",
         .path.display()
     )]
     NewerFormat {
@@ -152,7 +152,7 @@ pub enum StartError {
     },
     /// The data folder belongs to another node.
     #[error(
-        "the data folder {} belongs to node {found}, not to node {wanted}: pass --node-id {found} or choose another \
+        "the data directory {} belongs to node {found}, not to node {wanted}: pass --node-id {found} or choose another \
          --data-dir",
         .path.display()
     )]
@@ -166,7 +166,7 @@ pub enum StartError {
     },
     /// The data folder belongs to another cluster.
     #[error(
-        "the data folder {} belongs to cluster {found}, not to cluster {wanted}: choose another --data-dir",
+        "the data directory {} belongs to cluster {found}, not to cluster {wanted}: choose another --data-dir",
         .path.display()
     )]
     OtherCluster {
@@ -179,8 +179,8 @@ pub enum StartError {
     },
     /// Another process runs the same node with another copy of the data folder.
     #[error(
-        "another process at {address} uses the node id {node}, and the data folder {} is a copy of its folder: stop \
-         the process that is not needed. To make a separate cluster from copied folders, run `durahub cluster new-id`",
+        "another process at {address} uses the node id {node}, and the data directory {} is a copy of its directory: stop \
+         the process that is not needed. To make a separate cluster from copied directories, run `durahub cluster new-id`",
         .path.display()
     )]
     SecondProcess {
@@ -194,7 +194,7 @@ pub enum StartError {
     /// The configured number of partitions differs from the number in the data folder. The number cannot change after
     /// the first start.
     #[error(
-        "--partitions is {wanted}, but the data folder {} has {found} partitions: pass --partitions {found}, \
+        "--partitions is {wanted}, but the data directory {} has {found} partitions: pass --partitions {found}, \
          because the number cannot change",
         .path.display()
     )]
@@ -209,7 +209,7 @@ pub enum StartError {
     /// The identity file of the data folder is missing or corrupt.
     #[error(
         "the file {} is broken or missing beside existing data ({reason}): restore it from a backup, or move the \
-         folder away to start anew",
+         directory away to start anew",
         .path.display()
     )]
     Identity {
@@ -220,7 +220,7 @@ pub enum StartError {
     },
     /// The data folder was in use before, but files of its database are missing.
     #[error(
-        "the data folder {} is incomplete: {} is missing or empty. Nothing was changed. Put the file back as it was \
+        "the data directory {} is incomplete: {} is missing or empty. Nothing was changed. Put the file back as it was \
          when this node last stopped; an older copy lacks acknowledged work. If the file is lost, see \
          docs/recovery.md#an-incomplete-data-folder",
         .path.display(), .missing.display()
@@ -261,7 +261,7 @@ pub enum StartError {
     /// The disk is full. The error message must not tell the operator to move or delete the data, because the data is
     /// intact.
     #[error(
-        "the disk of the data folder {} is full: free disk space and start the node again; no acknowledged work is \
+        "the disk of the data directory {} is full: free disk space and start the node again; no acknowledged work is \
          lost",
         .path.display()
     )]
@@ -272,7 +272,7 @@ pub enum StartError {
     /// The database cannot be read.
     #[error(
         "the data in {} cannot be read ({cause}): remove this node from the cluster, and let it join as a new one \
-         with an empty folder. Only the folder of a single node may be restored from a backup",
+         with an empty directory. Only the directory of a single node may be restored from a backup",
         .path.display()
     )]
     Broken {
@@ -284,7 +284,7 @@ pub enum StartError {
     /// The stored data of a partition is damaged, and the other nodes cannot replace it.
     #[error(
         "the data of partition {group} in {} is damaged: {reason}. The disk has changed or lost data that this node had \
-         written. A single node needs a backup of its whole folder. See docs/recovery.md#damaged-data",
+         written. A single node needs a backup of its whole directory. See docs/recovery.md#damaged-data",
         .path.display()
     )]
     Damaged {

@@ -230,7 +230,7 @@ fn only_one(mut candidates: Vec<Candidate>, are_rivals: bool) -> anyhow::Result<
         Some(describe(&choice.backup.folder.parent().child(&choice.backup.link()?.chain), choice))
     });
     bail!(
-        "several chains fit, because several clusters or copies of a data folder have used this location; restore from \
+        "several chains fit, because several clusters or copies of a data directory have used this location; restore from \
          one of them instead of the location: {}",
         Vec::from_iter(chains).join(", ")
     )

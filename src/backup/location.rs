@@ -39,7 +39,7 @@ impl Location {
                     buckets::open(scheme, bucket).map_err(flatten).with_context(invalid)?
                 else {
                     bail!(
-                        "{}: write the path of a folder, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX",
+                        "{}: write the path of a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX",
                         invalid()
                     );
                 };

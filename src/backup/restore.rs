@@ -110,7 +110,7 @@ impl Loader<'_> {
             let snapshot =
                 self.snapshot(group, restore.temporary_file()).await.map_err(|error| {
                     anyhow!(
-                        "{error:#}; with --at, an older scheduled backup also leads to this moment"
+                        "{error:#}; with --at, an older scheduled backup also leads to this restore point"
                     )
                 })?;
             let load = move || {
@@ -137,7 +137,7 @@ impl Loader<'_> {
     ) -> anyhow::Result<T> {
         let result = spawn_blocking(step).await?;
         result.with_context(|| {
-            format!("cannot restore into the data folder {}", self.data_dir.display())
+            format!("cannot restore into the data directory {}", self.data_dir.display())
         })
     }
 

@@ -22,7 +22,7 @@ use crate::input::shell::quote;
 use crate::node::restore::{find_backup, restore as restore_node};
 
 /// Explains locations in the help of the commands.
-const LOCATIONS: &str = "A location is a folder, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. S3 needs the \
+const LOCATIONS: &str = "A location is a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. S3 needs the \
     variable AWS_REGION, and Azure needs AZURE_STORAGE_ACCOUNT_NAME. Unless the machine has a role or an identity, also set \
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AZURE_STORAGE_ACCOUNT_KEY, or GOOGLE_APPLICATION_CREDENTIALS. Other stores with \
     the interface of S3 also need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true without TLS.";
@@ -33,7 +33,7 @@ const LOCATIONS: &str = "A location is a folder, s3://BUCKET/PREFIX, az://CONTAI
 pub(super) struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
-    /// Location for the backup. The command creates a new folder in it.
+    /// Location for the backup. The command creates a new directory in it.
     #[arg(long, value_name = "LOCATION", required = true)]
     to: Option<String>,
     #[command(flatten)]
@@ -115,7 +115,7 @@ pub(super) struct RestoreArgs {
 #[derive(Debug, Args)]
 #[command(after_help = LOCATIONS)]
 pub(super) struct RecoverArgs {
-    /// Location for the backup. The command creates a new folder in it.
+    /// Location for the backup. The command creates a new directory in it.
     #[arg(long, value_name = "LOCATION")]
     to: String,
     #[command(flatten)]
@@ -165,7 +165,7 @@ async fn store(
 /// Runs `durahub restore` and prints its output. `config` contains the settings of the node.
 pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::Result<()> {
     if config.ephemeral || !config.join.is_empty() {
-        let text = "a restore needs a node with a data folder that begins a new cluster: remove the settings \
+        let text = "a restore needs a node with a data directory that begins a new cluster: remove the settings \
             ephemeral and join. A node that joins gets its data from the cluster";
         return Err(Failure::new(Reason::Usage, text).into());
     }
@@ -269,7 +269,7 @@ fn describe_loss(header: &BackupHeader) -> String {
     let silent: Vec<String> = header.silent_nodes.iter().map(u64::to_string).collect();
     format!("These nodes do not answer, and count as lost: {}\n\n{table}", silent.join(", "))
         + "\nLost calls can include acknowledged starts, events and results. Activities without a result run again.\n\
-           The partitions may end at different moments. So a message between two instances, such as the result of a\n\
+           The partitions may end at different times. So a message between two instances, such as the result of a\n\
            child or the release of a lock, may be lost or arrive twice. If the missing nodes can return, start them\n\
            instead: that loses nothing.\n\n"
 }

@@ -44,16 +44,16 @@ enum LocalOrRemote {
     ///
     /// If the check succeeds, all other nodes can be stopped permanently. Run it before you reduce the number of nodes.
     CheckScaleIn(ScaleInArgs),
-    /// Make a separate cluster from copied data folders, for example for a test environment.
+    /// Make a separate cluster from copied data directories, for example for a test environment.
     ///
-    /// The command gives the folders a new cluster id. Copy the folders of all nodes while the cluster is stopped, or
-    /// from snapshots of the same moment. Run the command before you start the copies. Then start them with their own
+    /// The command gives the directories a new cluster id. Copy the directories of all nodes while the cluster is stopped, or
+    /// from snapshots that were taken at the same time. Run the command before you start the copies. Then start them with their own
     /// addresses in --initial-cluster.
     NewId {
-        /// Copied data folder. Repeat the option for the folders of all nodes.
+        /// Copied data directory. Repeat the option for the directories of all nodes.
         #[arg(long, value_name = "PATH", required = true)]
         data_dir: Vec<PathBuf>,
-        /// New cluster id, if an earlier command has changed the folders of other nodes. Default: a random id.
+        /// New cluster id, if an earlier command has changed the directories of other nodes. Default: a random id.
         #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
         id: Option<u128>,
     },
@@ -207,7 +207,7 @@ fn set_new_id(folders: &[PathBuf], id: Option<u128>) -> anyhow::Result<String> {
     });
     let id = changed.first().map_or("", |identity| &identity.cluster);
     Ok(format!(
-        "{}If other nodes belong to this copy, run the command for their folders with --id {id}. Then start the nodes \
+        "{}If other nodes belong to this copy, run the command for their directories with --id {id}. Then start the nodes \
          with their own addresses in --initial-cluster. The copy stores no backups in the location of the original, so give \
          it another backup.to, or none.\n",
         lines.collect::<String>()
@@ -320,9 +320,9 @@ fn table(status: &StatusResponse) -> String {
     };
     let backup = match status.continuous_backup.map(|backup| backup.moment_age) {
         None => String::new(),
-        Some(None) => "continuous backup: no moment can be restored yet\n".to_owned(),
+        Some(None) => "continuous backup: there is no restore point yet\n".to_owned(),
         Some(Some(age)) => format!(
-            "continuous backup: the newest moment is {} old\n",
+            "continuous backup: the newest restore point is {} old\n",
             crate::input::duration::format(std::time::Duration::from_secs(age))
         ),
     };

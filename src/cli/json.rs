@@ -37,7 +37,7 @@ pub(super) fn answer_of<T>(answer: Result<Response<T>, Status>) -> Result<T, Fai
 
 pub(super) fn decode<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
     serde_json::from_str(text)
-        .context("cannot read the server's answer; use the program of the server's version")
+        .context("cannot read the server's answer; use the binary of the server's version")
 }
 
 /// Prints an answer with its fields in the order of the alphabet.

@@ -10,7 +10,7 @@
 //! | 2 | the arguments are invalid |
 //! | 3 to 9 | a command for a running server failed; [`failure`] defines the meaning of each code |
 //! | 10 | `hub diff` has found a difference, and prints no error |
-//! | 78 | the data folder of the node is incomplete, damaged or a copy, or the cluster rejected the node |
+//! | 78 | the data directory of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
 //! The commands in [`hub`], [`instance`], [`job`], [`entity`], [`schedule`], [`worker`], [`cluster`] and [`backup`] are clients
 //! of a running server. [`values`] reads their flags, [`connect`] opens connections, [`confirm`] asks before large
@@ -112,7 +112,7 @@ enum Command {
     /// Run a temporary server with a small shop, to look around.
     ///
     /// The shop needs no SDK. It has orders to approve, to cancel and to repair after an outage. The command touches no data
-    /// folder, reads no settings, and can run beside a real server.
+    /// directory, reads no settings, and can run beside a real server.
     Demo(demo::DemoArgs),
     /// Check the configuration, or print all settings.
     #[command(subcommand)]
@@ -144,12 +144,12 @@ enum Command {
     Replay(replay::ReplayArgs),
     /// Store a backup of a running server, or list backups.
     ///
-    /// The backup contains all task hubs, as they were at one moment. The server continues to work. For backups at an
+    /// The backup contains all task hubs, as they were at one point in time. The server continues to work. For backups at an
     /// interval, see the setting backup.to.
     Backup(backup::BackupArgs),
-    /// Create the data folder of a new node from a backup.
+    /// Create the data directory of a new node from a backup.
     ///
-    /// The command accepts all flags of durahub serve, such as --data-dir. The folder must be empty. For a cluster, run
+    /// The command accepts all flags of durahub serve, such as --data-dir. The directory must be empty. For a cluster, run
     /// the command on each node with its --node-id and --initial-cluster, and with the same backup. The number of nodes
     /// may differ from the old cluster, and with --repartition also the number of partitions. Stop the old cluster and its workers first.
     Restore(backup::RestoreArgs),
@@ -157,7 +157,7 @@ enum Command {
     Time(time::TimeArgs),
     /// Print a completion script for a shell.
     #[command(after_help = "Bash: run source <(durahub completions bash)\n\
-        Zsh:  write the script to a file named _durahub in a folder of $fpath\n\
+        Zsh:  write the script to a file named _durahub in a directory of $fpath\n\
         Fish: write the script to ~/.config/fish/completions/durahub.fish\n\
         PowerShell: run durahub completions powershell | Out-String | Invoke-Expression")]
     Completions {
@@ -376,7 +376,7 @@ fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
         && std::path::Path::new("durahub.toml").exists()
     {
         config.unused.push(
-            "the file durahub.toml in this folder; to use it, add --config durahub.toml".to_owned(),
+            "the file durahub.toml in this directory; to use it, add --config durahub.toml".to_owned(),
         );
     }
     Ok(config)

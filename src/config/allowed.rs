@@ -229,11 +229,11 @@ pub(super) fn fixed_time() -> Allowed<String> {
     )
 }
 
-/// A folder or a prefix in a bucket.
+/// A directory or a prefix in a bucket.
 pub(super) fn backup_location() -> Allowed<String> {
     text(
         "LOCATION",
-        "the path of a folder, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX",
+        "the path of a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX",
         |text| match text.split_once("://") {
             Some((scheme, rest)) => {
                 ["s3", "az", "gs"].contains(&scheme) && rest.starts_with(char::is_alphanumeric)

@@ -141,7 +141,7 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
     let is_unreachable = peer.ip().is_unspecified() && config.advertise_peer.is_none();
     let remedy = "set the HOST:PORT under which the other nodes reach this node";
     refuse_if(!join.is_empty() && is_unreachable, "advertise_peer", remedy);
-    let remedy = "only a single node without a data folder may skip time; set ephemeral too, and join no cluster";
+    let remedy = "only a single node without a data directory may skip time; set ephemeral too, and join no cluster";
     let is_for_tests = config.ephemeral && join.is_empty();
     refuse_if(config.skip_time && !is_for_tests, "skip_time", remedy);
     refuse_if(config.skip_time_while_waiting && !is_for_tests, "skip_time_while_waiting", remedy);
@@ -156,7 +156,7 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
         let is_member = config.node_id.is_some_and(|id| initial_cluster.contains_key(&id));
         refuse_if(!is_member, "initial_cluster", "the list must contain the node_id of this node");
         refuse_if(!join.is_empty(), "join", "set either this setting or initial_cluster");
-        let remedy = "a node of a cluster must store its votes in a data folder";
+        let remedy = "a node of a cluster must store its votes in a data directory";
         refuse_if(config.ephemeral, "ephemeral", remedy);
     }
 

@@ -42,9 +42,9 @@ fn loopback(port: u16) -> SocketAddr {
 settings! {
     /// Configuration of a node. The default is a persistent single node on loopback.
     pub struct Config {
-        /// Folder for the log and the state of this node. The node creates the folder when it is missing.
+        /// Directory for the log and the state of this node. The node creates the directory when it is missing.
         data_dir: PathBuf = "./durahub-data".into(),
-            checked("the path of a folder", |path: &PathBuf| !path.as_os_str().is_empty()), placeholder: "DIR";
+            checked("the path of a directory", |path: &PathBuf| !path.as_os_str().is_empty()), placeholder: "DIR";
         /// Keeps all data in memory. Use it for development and tests: the data is lost when the process ends.
         ephemeral: bool = false, any();
         /// Moves the clock to the next timer whenever no work can run. Use it to test orchestrations that wait for days.
@@ -74,7 +74,7 @@ settings! {
         advertise_peer: Option<String> = None,
             or("", text("HOST:PORT", "HOST:PORT with a port from 1 to 65535", is_host_and_port));
         /// Number of this node, unique in its cluster. The number of a removed node cannot be used again. Set it on the
-        /// nodes of initial_cluster. auto: the number in the data folder. For a new folder, the cluster chooses a
+        /// nodes of initial_cluster. auto: the number in the data directory. For a new directory, the cluster chooses a
         /// number.
         // The maximum is below 2^53, because JSON readers round larger numbers.
         node_id: Option<u64> = None, or("auto", within(1..=(1 << 53) - 1));
@@ -156,7 +156,7 @@ settings! {
         warnings: Vec<String>,
     }
 
-    /// The data folder, and the watermarks for the free space of its disk.
+    /// The data directory, and the watermarks for the free space of its disk.
     pub struct StorageConfig {
         /// Free disk space below which the node refuses new instances and new task hubs with RESOURCE_EXHAUSTED. Raise
         /// it when the disk fills quickly. auto: 512MiB, or a tenth of the disk if that is less.
@@ -233,7 +233,7 @@ settings! {
         /// node cannot tell a stopping worker from a dead one. Set it there to the time that workers get to stop.
         proxy_grace: Duration = Duration::ZERO, within(Duration::ZERO..=HOUR);
         /// Time for which a worker keeps its activities and entity batches after its stream has ended, while its
-        /// connection is open. An item in doubt whose name has no known run also waits for this time. Raise it for
+        /// connection is open. An item in doubt whose name has no known run time also waits for this time. Raise it for
         /// longer activities.
         live_worker_grace: Duration = 10 * MINUTE, within(Duration::ZERO..=7 * DAY);
         /// Minimum time after which an activity or entity batch is overdue. It must also have run three times as long as
@@ -309,13 +309,13 @@ settings! {
 
     /// Scheduled backups, and the restore at the first start.
     pub struct BackupConfig {
-        /// Location for scheduled backups: a folder that all nodes share, or a bucket. The AWS_*, AZURE_* or GOOGLE_* variables
+        /// Location for scheduled backups: a directory that all nodes share, or a bucket. The AWS_*, AZURE_* or GOOGLE_* variables
         /// contain the credentials of a bucket. Use the same value on all nodes. Empty: no scheduled backups.
         to: Option<String> = None, or("", backup_location());
         /// Time between two scheduled backups. Each contains all data. Without backup.continuous, a restore loses the work
         /// after the last one.
         every: Duration = HOUR, within(SECOND..=366 * DAY);
-        /// Also stores all changes between the scheduled backups, with a moment that can be restored at this interval. A lost
+        /// Also stores all changes between the scheduled backups, with a restore point at this interval (point-in-time recovery). A lost
         /// disk then loses about this much work. Use the same value on all nodes.
         continuous: Option<Duration> = None, or("off", within(SECOND..=HOUR));
         /// Number of scheduled backups that remain in backup.to; the node deletes older ones. The node never deletes

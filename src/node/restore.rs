@@ -27,7 +27,7 @@ pub(crate) async fn find_backup(
         let warnings: String = choice.warnings.iter().map(|it| format!("; {it}")).collect();
         ensure!(
             !choice.has_log(),
-            "all nodes of a cluster must restore the same moment, so name it with --at, or at a start with \
+            "all nodes of a cluster must use the same restore point, so name it with --at, or at a start with \
              backup.restore_at; the newest is {}{warnings}",
             format_millis(choice.millis())
         );
@@ -66,7 +66,7 @@ pub(super) async fn restore_at_first_start(config: &Config) -> anyhow::Result<()
         return Ok(());
     }
     let Some(from) = config.backup.restore_from.as_ref() else { return Ok(()) };
-    tracing::info!(from, "the data folder is empty, so the node restores a backup");
+    tracing::info!(from, "the data directory is empty, so the node restores a backup");
     let restored = async {
         let at = config.backup.restore_at.as_deref().and_then(time::fixed);
         let choice = find_backup(config, &Location::parse(from)?, at).await?;

@@ -50,7 +50,7 @@ macro_rules! table {
 
 table! {
     BUILD_INFO = "durahub_build_info", Gauge, ["version", "commit"],
-        "Version of the running program in the label `version`; the value is always 1.";
+        "Version of the running binary in the label `version`; the value is always 1.";
     READY = "durahub_ready", Gauge, [],
         "1 if the node is ready for work, otherwise 0.";
     PARTITIONS_LED = "durahub_partitions_led", Gauge, [],
@@ -134,7 +134,7 @@ table! {
     ANSWERS_IGNORED = "durahub_answers_ignored_total", Counter, ["hub", "kind"],
         "Results of workers that changed nothing, because they were late, repeated, or based on an old history.";
     DISK_FREE = "durahub_disk_free_bytes", Gauge, [],
-        "Free bytes of the file system that contains the data folder.";
+        "Free bytes of the file system that contains the data directory.";
     MEMORY_USED = "durahub_memory_used_bytes", Gauge, [],
         "Bytes of memory that this process uses, without cached files.";
     MEMORY_BUDGET = "durahub_memory_budget_bytes", Gauge, [],
@@ -162,7 +162,7 @@ table! {
     BACKUP_DELETE_FAILURES = "durahub_backup_delete_failures_total", Counter, [],
         "Attempts to delete an old scheduled backup that have failed.";
     BACKUP_MOMENT_AGE = "durahub_backup_moment_age_seconds", Gauge, [],
-        "Age of the newest moment of the continuous backup. Without a moment: time since this node began to try. 0 unless the node leads the metadata.";
+        "Age of the newest restore point of the continuous backup. Without one: time since this node began to try. 0 unless the node leads the metadata.";
     BACKUP_MOMENT_INTERVAL = "durahub_backup_moment_interval_seconds", Gauge, [],
         "The setting backup.continuous, or 0 if this node has never led the metadata with it.";
     BACKUP_GAPS = "durahub_backup_gaps_total", Counter, [],
@@ -170,9 +170,9 @@ table! {
     BACKUP_LOG_BYTES = "durahub_backup_log_bytes_total", Counter, [],
         "Size of the files that this node has stored for the continuous backup.";
     BACKUP_LOG_FAILURES = "durahub_backup_log_failures_total", Counter, [],
-        "Failed attempts of the continuous backup to store changes or to record a moment.";
+        "Failed attempts of the continuous backup to store changes or to record a restore point.";
     BACKUP_CUT_SECONDS = "durahub_backup_cut_seconds", Histogram, [],
-        "Time that the continuous backup needed to record a moment. Commits pause for a part of it.";
+        "Time that the continuous backup needed to record a restore point. Commits pause for a part of it.";
     SPANS_SENT = "durahub_spans_sent_total", Counter, [],
         "Spans that the trace collector (tracing.endpoint) has accepted.";
     SPANS_DROPPED = "durahub_spans_dropped_total", Counter, ["reason"],

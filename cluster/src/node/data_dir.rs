@@ -99,7 +99,7 @@ impl DataDir {
             }
             None => {
                 if path.join(DATABASE_FOLDER).exists() {
-                    let reason = "the folder has a database but no identity".to_owned();
+                    let reason = "the directory has a database but no identity".to_owned();
                     return Err(StartError::Identity { path: path.join(IDENTITY), reason });
                 }
                 Record { identity: wanted, has_database: false, is_copy: false }
@@ -445,7 +445,7 @@ mod tests {
         let refused =
             |wanted: NodeIdentity| DataDir::open(dir.path(), wanted).unwrap_err().to_string();
         let error = refused(NodeIdentity { partitions: 16, ..wanted() });
-        assert!(error.starts_with("--partitions is 16, but the data folder"), "{error}");
+        assert!(error.starts_with("--partitions is 16, but the data directory"), "{error}");
         assert!(error.contains("has 8 partitions"), "{error}");
         let error = refused(NodeIdentity { node: 2, ..wanted() });
         assert!(error.contains("belongs to node 1, not to node 2"), "{error}");

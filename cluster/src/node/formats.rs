@@ -125,7 +125,7 @@ impl FormatUpgrade {
         match spawn_blocking(write).await {
             Ok(Some(Ok(()))) => format,
             Ok(Some(Err(error))) => {
-                tracing::warn!(%error, "could not store the format of the data folder");
+                tracing::warn!(%error, "could not store the format of the data directory");
                 sleep(FAILURE_PAUSE).await;
                 current
             }

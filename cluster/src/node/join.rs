@@ -100,8 +100,8 @@ async fn check_with_members(
         }
         if answer.known_incarnation != 0 {
             return refused(format!(
-                "node {node} was in the cluster before with another data folder: start it with the folder that it \
-                 used last, and never with an older copy. If that folder is lost, remove node {node} from the \
+                "node {node} was in the cluster before with another data directory: start it with the directory that it \
+                 used last, and never with an older copy. If that directory is lost, remove node {node} from the \
                  cluster, and start this one with --join and without --node-id"
             ));
         }
@@ -187,7 +187,7 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
             match transport.join(address, request).await {
                 Ok(answer) if ![0, answer.node].contains(&config.node_id) => {
                     let reason = format!(
-                        "an earlier start with this data folder has joined as node {0}: use --node-id {0}",
+                        "an earlier start with this data directory has joined as node {0}: use --node-id {0}",
                         answer.node
                     );
                     return Err(StartError::Refused { reason });

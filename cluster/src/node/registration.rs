@@ -63,7 +63,7 @@ impl Registration {
         // A stopped node has no data folder.
         let Ok(Some(written)) = spawn_blocking(write).await else { return };
         if let Err(error) = written {
-            tracing::warn!(%error, "could not write this start to the data folder, so the cluster does not record it");
+            tracing::warn!(%error, "could not write this start to the data directory, so the cluster does not record it");
             return;
         }
         let (node, history) = (self.record.node, Some(self.history.clone()));

@@ -128,7 +128,7 @@ fn wait_for_release<T>(
     mut operation: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let is_in_use = |error: &io::Error| error.raw_os_error().is_some_and(|it| codes.contains(&it));
-    let remedy = "exclude the data folder from virus scanners and from programs that copy files";
+    let remedy = "exclude the data directory from virus scanners and from programs that copy files";
     let path = path.display();
     match repeat(USUAL_WAIT, &mut operation, is_in_use) {
         Err(error) if is_in_use(&error) => {
@@ -202,7 +202,7 @@ mod tests {
         let _open = scan(&path);
         let result = wait_for_release(&path, NAME_IN_USE, USUAL_WAIT, || fs::remove_file(&path));
         let text = result.unwrap_err().to_string();
-        for part in ["manifest is read-only, or", "open for 2s", "exclude the data folder"] {
+        for part in ["manifest is read-only, or", "open for 2s", "exclude the data directory"] {
             assert!(text.contains(part), "{text}");
         }
     }

@@ -145,7 +145,7 @@ impl Group {
         if let Some(mark) = engine.get(KeySpace::Log, &keys::pointer(keys::QUARANTINE, id.0))? {
             let text = String::from_utf8_lossy(&mark).into_owned();
             return Err(io::Error::other(format!(
-                "{text}: remove this node from the cluster and let it join again with an empty data folder"
+                "{text}: remove this node from the cluster and let it join again with an empty data directory"
             )));
         }
         let (engine, flusher) = (Arc::clone(engine), Arc::clone(flusher));

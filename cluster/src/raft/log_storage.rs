@@ -90,7 +90,7 @@ impl LogStorage {
         }
         let text = format!(
             "this node has acknowledged work that the other nodes have lost: in partition {}, the leader replaces \
-             committed log entries after entry {}. Another node runs with an older copy of its data folder. This node \
+             committed log entries after entry {}. Another node runs with an older copy of its data directory. This node \
              has kept its data. See docs/recovery.md#copies-of-data-folders",
             self.group,
             last.unwrap_or(0)

@@ -73,9 +73,9 @@ impl LostEntryCheck {
         if request.entries.is_empty() {
             self.is_complete.send_replace(Some(false));
             (self.expelled)(&format!(
-                "its data folder is an older copy: in partition {}, this node has acknowledged log entry {}, but its \
-                 log ends at entry {}. Start the node with the folder that it used last. If that folder is lost, \
-                 remove the node from the cluster, and start it with an empty folder, with --join and without \
+                "its data directory is an older copy: in partition {}, this node has acknowledged log entry {}, but its \
+                 log ends at entry {}. Start the node with the directory that it used last. If that directory is lost, \
+                 remove the node from the cluster, and start it with an empty directory, with --join and without \
                  --node-id",
                 self.partition,
                 named.unwrap_or(0),

@@ -254,7 +254,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 /// Adds the remedy to the error of a full disk. The error of the operating system does not tell the operator what to do.
 fn with_remedy(error: io::Error) -> io::Error {
-    let remedy = "free disk space for the data folder and start the node again; no acknowledged work is lost";
+    let remedy = "free disk space for the data directory and start the node again; no acknowledged work is lost";
     if is_full(&error) {
         io::Error::new(error.kind(), format!("{}: {remedy}", error.kind()))
     } else {

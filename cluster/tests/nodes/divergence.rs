@@ -53,7 +53,7 @@ async fn quarantine_diverged_replica(broken_leads: bool) {
     cluster.stop_node(broken).await;
     let error = cluster.try_start_node(broken, |_| {}).await.unwrap_err().to_string();
     assert!(error.contains("differs from that of most others"), "{error}");
-    assert!(error.contains("join again with an empty data folder"), "{error}");
+    assert!(error.contains("join again with an empty data directory"), "{error}");
     cluster.stop().await;
 }
 

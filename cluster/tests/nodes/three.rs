@@ -226,7 +226,7 @@ async fn node_that_has_lost_acknowledged_entries_is_expelled() {
     cluster.start_node(follower).await;
     let reason = async || cluster.expelled.lock().first().cloned();
     let reason = until("the node is expelled", reason).await;
-    assert!(reason.contains("its data folder is an older copy"), "{reason}");
+    assert!(reason.contains("its data directory is an older copy"), "{reason}");
     cluster.stop().await;
 }
 

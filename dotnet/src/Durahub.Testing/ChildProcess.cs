@@ -4,7 +4,7 @@ using System.Text;
 
 namespace Durahub.Testing;
 
-/// <summary>One run of the program, as a server or as a command. Its input stays open as long as this process lives.</summary>
+/// <summary>One process of the binary, as a server or as a command. Its input stays open as long as this process lives.</summary>
 internal sealed class ChildProcess : IAsyncDisposable
 {
     private static readonly string[] VariablesOfOtherServers = ["DURAHUB_", "DTS_"];

@@ -101,7 +101,7 @@ public sealed class DurahubServer : IAsyncDisposable
         return string.Join('\n', await Task.WhenAll(parts).ConfigureAwait(false));
     }
 
-    /// <summary>Runs a command of the program for this server, such as <c>RunAsync("instance", "list")</c>.</summary>
+    /// <summary>Runs a command of the binary for this server, such as <c>RunAsync("instance", "list")</c>.</summary>
     /// <param name="arguments">The words of the command.</param>
     /// <returns>Its output.</returns>
     /// <exception cref="InvalidOperationException">The command has failed.</exception>

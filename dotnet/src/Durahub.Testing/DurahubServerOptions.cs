@@ -18,7 +18,7 @@ public sealed class DurahubServerOptions
     /// </summary>
     public Action<string>? Output { get; set; }
 
-    /// <summary>The path of a program that replaces the one of this package.</summary>
+    /// <summary>The path of a binary that replaces the one of this package.</summary>
     public string? ProgramPath { get; set; }
 
     internal IEnumerable<string> Flags()

@@ -2,7 +2,7 @@ using System.Runtime.InteropServices;
 
 namespace Durahub.Testing;
 
-/// <summary>Finds the program that NuGet has copied beside the tests. PATH is not searched: it may have another version.</summary>
+/// <summary>Finds the binary that NuGet has copied beside the tests. PATH is not searched: it may have another version.</summary>
 internal static class PackagedProgram
 {
     public static string Find()
@@ -15,7 +15,7 @@ internal static class PackagedProgram
         // A build for one runtime has no folder "runtimes".
         string[] places = [Path.Combine(folder, "runtimes", runtime, "native", name), Path.Combine(folder, name)];
         string path = places.FirstOrDefault(File.Exists) ?? throw new FileNotFoundException(
-            $"Durahub.Testing has no program for {runtime} in {folder}. Build the package on this platform, or set ProgramPath.",
+            $"Durahub.Testing has no binary for {runtime} in {folder}. Build the package on this platform, or set ProgramPath.",
             places[0]);
 
         // A zip file loses this right, for example between two jobs of a pipeline.

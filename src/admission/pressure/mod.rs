@@ -238,7 +238,7 @@ impl ResourceState {
         match source {
             ResourceKind::Disk => format!(
                 "disk space: {free} bytes are free, and below {watermark} (storage.{setting}) the node \
-                 refuses {refused}; free disk space for its data folder or purge ended instances"
+                 refuses {refused}; free disk space for its data directory or purge ended instances"
             ),
             ResourceKind::Memory => format!(
                 "memory: {free} of {total} bytes (memory_budget) are free, and below {watermark} the node \

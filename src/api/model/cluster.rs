@@ -41,7 +41,7 @@ pub(crate) struct Node {
     /// The following fields are empty if the node has not answered.
     pub(crate) is_reachable: bool,
     pub(crate) version: String,
-    /// The commit from which the program was built. Empty if it is unknown.
+    /// The commit from which the binary was built. Empty if it is unknown.
     pub(crate) commit: String,
     /// Number of partitions that the node leads.
     pub(crate) leaders: u32,

@@ -103,8 +103,8 @@ impl Archiver {
             counter!(BACKUP_LOG_FAILURES).increment(1);
             // A single failure is normal when a leader changes.
             match cuts.intervals_after_failure {
-                1 => tracing::info!(%error, "the continuous backup has skipped a moment"),
-                _ => tracing::warn!(%error, "the continuous backup has skipped another moment"),
+                1 => tracing::info!(%error, "the continuous backup has skipped a restore point"),
+                _ => tracing::warn!(%error, "the continuous backup has skipped another restore point"),
             }
         }
         cuts.plan_next(began, cut.is_ok());

@@ -173,7 +173,7 @@ impl Chain {
     pub(crate) fn broken(&self, number: u64, defect: &Defect, last_millis: i64) -> anyhow::Error {
         let time = format_millis(last_millis);
         anyhow!(
-            "the file {}/{} {defect}; the last moment before it is {time}, which a restore reaches with --at {time}",
+            "the file {}/{} {defect}; the last restore point before it is {time}, which a restore reaches with --at {time}",
             self.folder,
             file_name(number)
         )

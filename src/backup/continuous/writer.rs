@@ -192,7 +192,7 @@ impl<'a> Writer<'a> {
         counter!(BACKUP_GAPS).increment(1);
         tracing::warn!(
             chain,
-            "the log does not continue this chain, so the node has begun another; either the data folder is a copy, or \
+            "the log does not continue this chain, so the node has begun another; either the data directory is a copy, or \
              the location has changed"
         );
         Ok(())

@@ -123,7 +123,7 @@ pub(super) struct BenchArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 120)]
     timeout: u64,
 
-    /// Folder in which the command measures fdatasync. Choose a folder on the disk of the server. [default: the folder
+    /// Directory in which the command measures fdatasync. Choose a directory on the disk of the server. [default: the directory
     /// for temporary files, often a RAM disk]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,

@@ -217,7 +217,7 @@ impl Report {
         if let Some(Fdatasync { directory, p50, p99, .. }) = &self.fdatasync_us {
             let is_memory = *p50 < MIN_DISK_MICROS;
             let note =
-                if is_memory { " (this folder is not on a disk: set --data-dir)" } else { "" };
+                if is_memory { " (this directory is not on a disk: set --data-dir)" } else { "" };
             rows.push(("fdatasync", format!("p50 {p50} us, p99 {p99} us in {directory}{note}")));
         }
         let repeated = format!(

@@ -44,7 +44,7 @@ pub(super) enum Workload {
     Fanout,
     /// Each instance waits for a series of external events from the load generator.
     Events,
-    /// Each run measures entities in five parts: signals to one entity, signals to 1,000 entities, calls, and two parts
+    /// The benchmark measures entities in five parts: signals to one entity, signals to 1,000 entities, calls, and two parts
     /// with locks.
     Entities,
     /// Each instance has data like that of an application: a random id, three tags, a custom status, one activity and

@@ -21,7 +21,7 @@ async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
     std::fs::rename(cluster.data(3), &kept).unwrap();
     let (code, log) = cluster.start_refused(3).await;
     assert_eq!(code, Some(1), "{log}");
-    assert!(log.contains("node 3 was in the cluster before with another data folder"), "{log}");
+    assert!(log.contains("node 3 was in the cluster before with another data directory"), "{log}");
     assert!(!cluster.data(3).exists(), "the refused node created a data folder");
 
     // The data folder of another cluster, which the node has created alone.
@@ -117,7 +117,7 @@ async fn folder_lost_before_the_cluster_has_metadata_is_refused() {
     std::fs::rename(cluster.data(2), &kept).unwrap();
     let (code, log) = cluster.start_refused(2).await;
     assert_eq!(code, Some(1), "{log}");
-    assert!(log.contains("node 2 was in the cluster before with another data folder"), "{log}");
+    assert!(log.contains("node 2 was in the cluster before with another data directory"), "{log}");
 
     // With its data folder the node is one of three running members, which are a majority.
     std::fs::rename(&kept, cluster.data(2)).unwrap();

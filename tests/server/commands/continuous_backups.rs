@@ -123,7 +123,7 @@ async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
         status["continuousBackup"]["momentAgeSeconds"].as_u64().is_some_and(|age| age <= 1)
     })
     .await;
-    assert!(line(&server, "cluster status").await.out.contains("the newest moment is "));
+    assert!(line(&server, "cluster status").await.out.contains("the newest restore point is "));
 
     // Nothing has changed since the last moment, so a manual backup is the newest state.
     let manual = back_up(&server, folder.path()).await;

@@ -129,7 +129,7 @@ impl Database {
         let flushed_bytes = self.db.flush().map_err(to_io)?;
         if flushed_bytes > 0 && !durahub_real_sync::is_in_effect() {
             return Err(io::Error::other(
-                "this build of the program does not sync the database, because the linker has ignored the package \
+                "this build of the binary does not sync the database, because the linker has ignored the package \
                  durahub-real-sync",
             ));
         }

@@ -211,7 +211,7 @@ fn choose_shared(path: &Path, numbers: &[u64]) -> io::Result<Option<u64>> {
         (Some(number), _) if numbers.contains(&number) => Ok(Some(number)),
         (None, [only]) => Ok(Some(*only)),
         _ => Err(io::Error::other(format!(
-            "the file {} must contain the number of one of the folders {numbers:?} beside it. If no folder is lost, \
+            "the file {} must contain the number of one of the directories {numbers:?} beside it. If no directory is lost, \
              write the lowest number into the file",
             path.join(CURRENT).display()
         ))),
@@ -307,7 +307,7 @@ mod tests {
         add_database(&dir.path().join("2"));
         assert_eq!(open_with("two").unwrap(), "2\n");
         let error = open_with("1\n").unwrap_err().to_string();
-        assert!(error.contains("current must contain the number of one of the folders [2]"));
+        assert!(error.contains("current must contain the number of one of the directories [2]"));
         add_database(&dir.path().join("3"));
         open_with("").unwrap_err();
         assert_eq!(open_with("3\n").unwrap(), "3\n");

@@ -143,7 +143,7 @@ async fn node_with_another_moment_is_refused() {
 
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.add_args(&["--backup-restore-from", &location.text]);
-    assert!(cluster.start_refused(1).await.1.contains("must restore the same moment"));
+    assert!(cluster.start_refused(1).await.1.contains("must use the same restore point"));
     for (id, at) in [(1, first), (2, first), (3, second)] {
         let at = humantime::format_rfc3339_millis(at);
         cluster.options_mut(id).args.push(format!("--backup-restore-at={at}"));

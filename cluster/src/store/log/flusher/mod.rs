@@ -275,7 +275,7 @@ impl Shared {
             }
         }
         if let Err(error) = self.engine.sync().and_then(|()| self.engine.sync_rows()) {
-            self.fail(&format!("cannot sync the data folder while the node stops: {error}"));
+            self.fail(&format!("cannot sync the data directory while the node stops: {error}"));
         }
     }
 

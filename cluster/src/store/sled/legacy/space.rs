@@ -126,7 +126,7 @@ impl DiskSpace for SharedEngine {
         (disk.free < self.deletion_floor(disk)?).then(|| {
             format!(
                 "only {} MiB of its disk are free, and a deletion enlarges a database that an older version has \
-                 created; make the disk larger, or restore a backup into an empty data folder",
+                 created; make the disk larger, or restore a backup into an empty data directory",
                 disk.free >> 20
             )
         })
