@@ -195,7 +195,7 @@ groups:
         expr: sum by (namespace, job, hub) (increase(durahub_activity_timeouts_total[15m])) > 2
         labels: {severity: warning}
         annotations:
-          summary: "Activities of the task hub {{ $labels.hub }} time out, and their runs may still block threads."
+          summary: "Activities of the task hub {{ $labels.hub }} time out, and their attempts may still block threads."
           runbook: "docs/alerts.md#durahubactivitiestimeout"
       - alert: DurahubWorkerSilent
         expr: sum by (namespace, job, hub) (durahub_silent_workers) > 0
@@ -225,7 +225,7 @@ groups:
         expr: max by (namespace, job, hub) (max_over_time(durahub_longest_undoing_seconds[5m])) > 300
         labels: {severity: warning}
         annotations:
-          summary: "An instance of the task hub {{ $labels.hub }} has waited for its undoing for more than five minutes."
+          summary: "An instance of the task hub {{ $labels.hub }} has waited for its compensation for more than five minutes."
           runbook: "docs/alerts.md#durahubundoingslow"
       - alert: DurahubActivityKeepsFailing
         expr: max by (namespace, job, hub) (max_over_time(durahub_longest_retry_seconds[5m])) > 3600

@@ -31,13 +31,13 @@ pub(super) struct HandlerArgs {
     /// Name of the orchestrations that end. * stands for any text, case does not matter, and the most specific name counts.
     #[arg(long, value_name = "NAME", requires = "change")]
     orchestration: Option<String>,
-    /// The orchestration that starts after a cancel or a deadline. off: none. default: remove this rule.
+    /// The orchestration that starts after a cancellation or a deadline. off: none. default: remove this rule.
     #[arg(long, value_name = "HANDLER")]
     on_cancel: Option<String>,
     /// The orchestration that starts after a failure or a termination. off: none. default: remove this rule.
     #[arg(long, value_name = "HANDLER")]
     on_failure: Option<String>,
-    /// The handlers of this command undo steps. An instance then ends only after its handler, and no rewind continues it.
+    /// Marks the handlers of this command as compensation handlers, which undo steps. An instance then ends only after its handler, and no rewind continues it.
     /// A handler keeps this mark until --undoes=no.
     #[arg(long, value_name = "yes|no", requires = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]

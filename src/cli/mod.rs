@@ -376,7 +376,8 @@ fn load(flags: &Flags) -> Result<Config, ConfigErrors> {
         && std::path::Path::new("durahub.toml").exists()
     {
         config.unused.push(
-            "the file durahub.toml in this directory; to use it, add --config durahub.toml".to_owned(),
+            "the file durahub.toml in this directory; to use it, add --config durahub.toml"
+                .to_owned(),
         );
     }
     Ok(config)

@@ -135,7 +135,7 @@ pub(crate) fn update_marks(
         {
             changes.insert(mark, String::new());
             warnings.extend(names_handler(&value).then(|| {
-                format!("{setting}: unlike the handler that it replaces, {value} is not marked as undoing; if it undoes, add --undoes")
+                format!("{setting}: unlike the handler that it replaces, {value} is not marked as a compensation handler; if it undoes steps, add --undoes")
             }));
         }
     }

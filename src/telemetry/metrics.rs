@@ -74,9 +74,9 @@ table! {
     RUNS = "durahub_runs_total", Counter, ["hub", "kind", "name"],
         "Attempts of activities, orchestrations, and operations of entities that have ended in partitions that this node leads. A continue-as-new counts too.";
     RUNS_FAILED = "durahub_runs_failed_total", Counter, ["hub", "kind", "name"],
-        "Runs that have failed, also if a retry follows. A cancel and a termination are no failures.";
+        "Attempts, orchestrations and operations that have failed, also if a retry follows. A cancellation and a termination are no failures.";
     RUN_SECONDS = "durahub_run_duration_seconds", Histogram, ["hub", "kind", "name"],
-        "Duration of successful runs: for an activity or an entity batch from its delivery, for an orchestration from its creation.";
+        "Duration of successful work: for an activity or an entity batch from its delivery, for an orchestration from its creation.";
     READY_ITEMS = "durahub_ready_items", Gauge, ["hub", "kind"],
         "Work items that wait for a worker in partitions that this node leads. A turn is work of an orchestrator.";
     LIMITED_ITEMS = "durahub_limited_items", Gauge, ["hub", "kind"],
@@ -86,7 +86,7 @@ table! {
     LEASES = "durahub_leases", Gauge, ["hub", "kind"],
         "Work items that workers are processing for partitions that this node leads.";
     OVERDUE_ACTIVITIES = "durahub_overdue_activities", Gauge, ["hub"],
-        "Activities without a result after three times the longest recent run of their name, and limits.overdue_after.";
+        "Activities without a result after three times the longest recent attempt of their name, and limits.overdue_after.";
     HARMFUL_ITEMS = "durahub_harmful_items", Gauge, ["hub", "name", "reason"],
         "Work items that end their worker, or that hang in all workers, in partitions that this node leads.";
     SILENT_WORKERS = "durahub_silent_workers", Gauge, ["hub"],
@@ -102,9 +102,9 @@ table! {
     SIGNALS_FAILED = "durahub_signals_failed_total", Counter, ["hub"],
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],
-        "Handlers of cancels and failures that have failed, and undoing ones that were terminated, in partitions that this node leads.";
+        "Handlers of cancellations and failures that have failed, and compensation handlers that were terminated, in partitions that this node leads.";
     LONGEST_UNDOING = "durahub_longest_undoing_seconds", Gauge, ["hub"],
-        "The longest time for which an active instance has waited for its undoing, in partitions that this node leads.";
+        "The longest time for which an active instance has waited for its compensation, in partitions that this node leads.";
     LONGEST_RETRY = "durahub_longest_retry_seconds", Gauge, ["hub"],
         "The longest time since the first failure of an activity that the server still retries, in partitions that this node leads.";
     ACTIVITIES_DROPPED = "durahub_unawaited_activities_dropped_total", Counter, ["hub"],

@@ -47,7 +47,9 @@ impl NodeServices {
     async fn call_application(&self, question: Bytes) -> Result<Bytes, PeerError> {
         let application = self.replica_changes.application();
         let application = application.ok_or_else(|| {
-            self.failed("the application on this node has not started yet, or has stopped".to_owned())
+            self.failed(
+                "the application on this node has not started yet, or has stopped".to_owned(),
+            )
         })?;
         application.handle_request(question).await.map_err(|reason| self.failed(reason))
     }

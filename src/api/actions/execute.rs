@@ -70,8 +70,7 @@ impl Operation for InstanceAction {
             ActionRequest::Cancel(options) => {
                 done.warnings.extend(api.cancel(&hub, &id, options).boxed().await?);
                 if status.has_ended() && ending.has_unawaited_activities && !is_late_stop {
-                    let text =
-                        "the instance has ended, so the cancel only drops its unawaited activities";
+                    let text = "the instance has ended, so the cancellation only drops its unawaited activities";
                     done.warnings.push(text.to_owned());
                 }
             }

@@ -162,7 +162,7 @@ const ACTIONS: [ActionInfo; 10] = [
         label: "Cancel",
         effect: "Cancels {} with all descendants. No further step starts. After the running steps, a handler can \
                  undo the work.",
-        confirmation: "The cancel was requested.",
+        confirmation: "The cancellation was requested.",
         is_destructive: true,
     },
     ActionInfo {

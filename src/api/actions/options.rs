@@ -130,7 +130,7 @@ pub(crate) struct RewindOptions {
     /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
     #[arg(long)]
     pub(crate) shift_timers: bool,
-    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) undo_anyway: bool,
@@ -167,7 +167,7 @@ pub(crate) struct ReasonRequest {
     /// For a rewind: moves the open timers by the time since the failure.
     #[serde(default)]
     shift_timers: bool,
-    /// For a rewind: repairs a handler that undoes, although its instance was started again.
+    /// For a rewind: repairs a compensation handler, although its instance was started again.
     #[serde(default)]
     undo_anyway: bool,
 }
@@ -195,7 +195,7 @@ impl ReasonRequest {
     }
 }
 
-/// Options of a cancel.
+/// Options of a cancellation.
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = CancelRequest)]
@@ -261,7 +261,7 @@ pub(crate) struct RestartOptions {
     #[arg(long)]
     #[serde(default)]
     pub(crate) new_id: bool,
-    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) undo_anyway: bool,
@@ -327,7 +327,7 @@ pub(crate) struct ResetOptions {
     #[arg(long = "drop-event", value_name = "EVENT")]
     #[serde(default)]
     pub(crate) drop_events: Vec<String>,
-    /// Repair a handler that undoes, although its instance was started again. It may then undo steps of that new run.
+    /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) undo_anyway: bool,

@@ -117,7 +117,7 @@ pub(crate) struct ResendActivities {
 /// The result of a resend.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 pub(crate) struct ResentActivities {
-    /// Number of the activities that were in a pause.
+    /// Number of the activities that were in backoff.
     pub(crate) count: u64,
 }
 

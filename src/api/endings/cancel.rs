@@ -109,7 +109,7 @@ impl HubView {
         });
         if let Some(section) = record.critical_section.as_ref().filter(|it| it.granted) {
             warnings.push(format!(
-                "the cancel releases the locks of {}, so others can see unfinished work before a handler locks them again",
+                "the cancellation releases the locks of {}, so others can see unfinished work before a handler locks them again",
                 excerpt(&section.set.join(", "))
             ));
         }
@@ -122,7 +122,7 @@ impl HubView {
         warnings
     }
 
-    /// Returns a warning if a cancel of orchestrations with this name starts no handler.
+    /// Returns a warning if a cancellation of orchestrations with this name starts no handler.
     pub(crate) fn missing_handler(&self, name: &str, may_have_children: bool) -> Option<String> {
         let rules = self.end_rules();
         let others = rules.on_cancel.iter().filter(|(_, it)| *it != EndRules::OFF);
@@ -137,7 +137,7 @@ impl HubView {
         };
         rules.handler_for(name, true).is_none().then(|| {
             format!(
-                "the name {} has no handler for a cancel, so {result}; `durahub hub handler {}` shows and sets handlers",
+                "the name {} has no handler for a cancellation, so {result}; `durahub hub rule {}` shows and sets handlers",
                 excerpt(name),
                 self.name
             )

@@ -25,7 +25,7 @@ const TYPOS_MAX: usize = 2;
 fn announce(rule: HandlerRule<'_>, subject: &str) -> String {
     let order = match rule.undoes {
         true => {
-            "; first the descendants stop and the running steps finish, and the instance ends only after this undoing"
+            "; first the descendants stop and the running steps finish, and the instance ends only after this compensation"
         }
         false => "",
     };
@@ -51,7 +51,7 @@ impl HubView {
             && record.phase() == Phase::Stopping
             && record.is_being_terminated()
         {
-            let text = "the instance is already terminated, and waits for its running steps before its undoing; a cancel with \
+            let text = "the instance is already terminated, and waits for its running steps before its compensation; a cancellation with \
                         --grace 0s ends this wait";
             return Ok(Some(text.to_owned()));
         }

@@ -71,7 +71,7 @@ struct Purged {
 
 fn due_child(child: &str, handler: &str) -> Status {
     ErrorReason::WrongState.error(format!(
-        "instanceId: the undoing of the child {child} is due, and without this child, its parent could repeat its steps; \
+        "instanceId: the compensation of the child {child} is unfinished, and without this child, its parent could repeat its steps; \
          first repair, waive or purge its handler {handler}"
     ))
 }

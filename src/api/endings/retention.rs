@@ -20,7 +20,7 @@ impl Api {
         let Some(record) = self.record(hub, instance).await? else { return Ok(None) };
         let rules = self.end_rules(hub);
         if record.is_due(&rules) || record.handler.as_ref().is_some_and(|it| it.is_due()) {
-            let text = "The undoing is due until its handler has completed, or is waived. Retention keeps this instance until then.";
+            let text = "The compensation is unfinished until its handler has completed, or is waived. Retention keeps this instance until then.";
             return Ok(Some(text.to_owned()));
         }
         if !self.needed_by_compensations(hub, vec![instance.to_owned()]).await?.is_empty() {

@@ -7,13 +7,13 @@ use crate::api::model::{InstanceStatus, Time};
 use crate::engine::read::EndState;
 use crate::engine::state::Phase;
 
-/// The cancel, the deadline and the handler of an orchestration.
+/// The cancellation, the deadline and the handler of an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Ending {
-    /// `cancelled` or `deadline`, from the beginning of a cancel on.
+    /// `cancelled` or `deadline`, from the beginning of a cancellation on.
     pub(crate) cause: Option<String>,
-    /// The reason of the cancel.
+    /// The reason of the cancellation.
     pub(crate) reason: Option<String>,
     pub(crate) cancelled_at: Option<Time>,
     pub(crate) grace_ends_at: Option<Time>,
@@ -27,15 +27,15 @@ pub(crate) struct Ending {
     pub(crate) handler_status: Option<InstanceStatus>,
     /// For a handler and its descendants: the instance that has ended.
     pub(crate) handler_of: Option<String>,
-    /// Whether the rule has marked the handler as one that undoes.
+    /// Whether the rule has marked the handler as a compensation handler (`undoes`).
     #[serde(default)]
     pub(crate) handler_undoes: bool,
-    /// Set while the orchestration waits for its undoing: the time of its last turn.
+    /// Set while the orchestration waits for its compensation: the time of its last turn.
     pub(crate) undoing_since: Option<Time>,
-    /// Whether an undoing has begun a step, or includes this child. The server then refuses a rewind.
+    /// Whether a compensation has begun a step, or includes this child. The server then refuses a rewind.
     #[serde(default)]
     pub(crate) is_undone: bool,
-    /// The ancestor whose undoing includes this child.
+    /// The ancestor whose compensation includes this child.
     pub(crate) undone_with: Option<String>,
     /// The handlers from before a rewind or a reset, the newest first.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub(crate) struct Ending {
     /// For a handler: whether it is waived. For an instance: whether its handler is.
     #[serde(default)]
     pub(crate) is_waived: bool,
-    /// Whether this is a handler that has failed, or whose undoing was terminated, and that nobody has waived.
+    /// Whether this is a handler that has failed, or whose compensation was terminated, and that nobody has waived.
     #[serde(default)]
     pub(crate) is_due: bool,
     /// `cancelled` or `terminated`, if that was requested after a failure. The status stays, but no repair continues the instance.
@@ -102,7 +102,7 @@ impl Ending {
         }
     }
 
-    /// The reason of a cancel, for people.
+    /// The reason of a cancellation, for people.
     pub(crate) fn explanation(&self) -> Option<&str> {
         match self.cause.as_deref()? {
             "deadline" => Some("the deadline has passed"),
@@ -126,7 +126,7 @@ impl Ending {
     /// Returns a warning for the resume of the orchestration.
     pub(crate) fn resume_warning(&self) -> Option<&'static str> {
         if self.cause.is_some() {
-            return Some("a resume does not end the cancel of the instance");
+            return Some("a resume does not end the cancellation of the instance");
         }
         self.is_overdue
             .then_some("the deadline of the instance has passed, so the resume cancels it")

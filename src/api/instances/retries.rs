@@ -30,7 +30,7 @@ pub(crate) struct ServerRetries {
     pub(crate) failures: u32,
     /// Time of the first failure.
     pub(crate) since: Time,
-    /// End of the pause. Null while the next attempt waits for a worker, or runs.
+    /// End of the backoff. Null while the next attempt waits for a worker, or runs.
     pub(crate) next_attempt_at: Option<Time>,
     /// Whether a timer has fired, and the next attempt waits for the orchestrator's answer to it.
     #[serde(default)]
@@ -132,7 +132,7 @@ impl HubView {
 }
 
 impl Api {
-    /// Ends the pauses of the retried activities whose name matches a pattern. Returns their number.
+    /// Ends the backoff of the retried activities whose name matches a pattern. Returns their number.
     pub(crate) async fn resend_activities(&self, hub: HubId, name: &str) -> Result<u64, Status> {
         self.limits().check_name("name", name).map_err(Status::invalid_argument)?;
         if name.is_empty() {
@@ -144,7 +144,7 @@ impl Api {
         let sent = partitions.iter().map(|it| end_pauses(it, hub, NamePattern(&pattern)));
         let count = try_join_all(sent).await?.into_iter().sum();
         let hub = self.0.dispatch.hub_name(hub);
-        tracing::info!(%hub, name, count, "an operator has ended the pauses of retried activities");
+        tracing::info!(%hub, name, count, "an operator has ended the backoff of retried activities");
         Ok(count)
     }
 }

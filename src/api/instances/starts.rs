@@ -56,7 +56,7 @@ pub(crate) struct EventRequest {
     /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     pub(crate) input: Option<String>,
-    /// Starts the orchestration first, if it does not exist or has completed. After a failure or a termination, a new run
+    /// Starts the orchestration first, if it does not exist or has completed. After a failure or a termination, a new instance
     /// needs this status in `replace`.
     pub(crate) start: Option<StartRequest>,
 }
@@ -222,15 +222,15 @@ pub(crate) async fn send_event(
     let mut sent = SentEvent { instance_id: id, has_started: false, warnings: Vec::new() };
     match hub.api.propose_event(event, key).await? {
         Ok(Reply::EventsDropped { count }) => {
-            tracing::warn!(target: LOG_TARGET, hub = %hub.name, instance = sent.instance_id, count, "a new run has dropped events that no worker had received");
+            tracing::warn!(target: LOG_TARGET, hub = %hub.name, instance = sent.instance_id, count, "a new instance has dropped events that no worker had received");
             let events = if count == 1 { "event" } else { "events" };
             sent.has_started = true;
-            sent.warnings.push(format!("the new run has dropped {count} {events} that no worker had received before the end of the old run; send again what is still needed"));
+            sent.warnings.push(format!("the new instance has dropped {count} {events} that no worker had received before the end of the old one; send again what is still needed"));
         }
         Ok(reply) => sent.has_started = reply == Reply::EventSent { has_started: true },
         Err(ended @ Rejection::Ended { .. }) if may_replace => {
             return Err(ErrorReason::InstanceEnded.error(format!(
-                "{ended}; to begin a new run anyway, add this status to start.replace, or to --replace on the command line"
+                "{ended}; to begin a new instance anyway, add this status to start.replace, or to --replace on the command line"
             )));
         }
         Err(rejection) => return Err(status::from_rejection(rejection)),

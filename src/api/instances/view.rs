@@ -110,16 +110,16 @@ pub(crate) struct Instance {
     pub(crate) output: Option<String>,
     pub(crate) custom_status: Option<String>,
     pub(crate) failure: Option<Failure>,
-    /// Missing in a list, and for an orchestration without a cancel, a deadline and a handler.
+    /// Missing in a list, and for an orchestration without a cancellation, a deadline and a handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ending: Option<Box<Ending>>,
     /// Missing for an orchestration that is not held. In a list, it has no stack trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hold: Option<Box<Hold>>,
-    /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancel counts from its request on.
+    /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancellation counts from its request on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end_cause: Option<String>,
-    /// Only in a list: the reason of the cancel, or the output of the termination.
+    /// Only in a list: the reason of the cancellation, or the output of the termination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) end_reason: Option<String>,
     /// Only in a list.

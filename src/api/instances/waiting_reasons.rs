@@ -503,7 +503,7 @@ fn isolation_text(state: &ItemState, is_entity: bool) -> Option<String> {
             );
             if state.pause_nanos > 0 {
                 text += &format!(
-                    " It pauses for at least {}.",
+                    " Its backoff is at least {}.",
                     clock::rough_duration(state.pause_nanos)
                 );
             }
@@ -528,7 +528,7 @@ fn cancel_reason(
     let undone = record.undoing.as_ref().map(|it| {
         let cause = match &it.end.failure_details {
             Some(failure) => format!("failure with {}", short_error_type(&failure.error_type)),
-            None if it.is_cancelled => "cancel".to_owned(),
+            None if it.is_cancelled => "cancellation".to_owned(),
             None if it.end.orchestration_status() == OrchestrationStatus::Failed => {
                 "failure".to_owned()
             }
@@ -544,8 +544,8 @@ fn cancel_reason(
         );
         return reason;
     }
-    let subject =
-        undone.map_or_else(|| "The cancel".to_owned(), |it| it + " Before its handler starts, it");
+    let subject = undone
+        .map_or_else(|| "The cancellation".to_owned(), |it| it + " Before its handler starts, it");
     reason.text = format!("{subject} waits for {}.", awaited_steps(cancel, steps));
     if cancel.children_until.is_none() {
         let until = timestamp(cancel.request.until);

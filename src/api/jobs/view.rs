@@ -58,10 +58,10 @@ pub(crate) struct DryRun {
     pub(crate) is_exact: bool,
     /// Number of matches that the job would change.
     pub(crate) affected: u64,
-    /// Number of child orchestrations that a restart, a rewind or a cancel leaves to their parents. A filter
+    /// Number of child orchestrations that a restart, a rewind or a cancellation leaves to their parents. A filter
     /// with `root:no` or `parent:` skips none.
     pub(crate) skipped_children: u64,
-    /// Number of handlers, and of their descendants, that a cancel or a termination skips.
+    /// Number of handlers, and of their descendants, that a cancellation or a termination skips.
     #[serde(default)]
     pub(crate) skipped_handlers: u64,
     /// For a repair: number of instances for which the dry run has made a preview. At most 2,000.
@@ -471,7 +471,7 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::Cancelling => "The instance is being cancelled or undone.",
         SkipReason::Undone => "A handler has undone steps of the instance, or of a descendant.",
         SkipReason::UndoneAncestor => {
-            "The undoing of an ancestor includes the steps of the instance."
+            "The compensation of an ancestor includes the steps of the instance."
         }
         SkipReason::RunningHandler => {
             "The handler of the instance, or of a descendant, has not ended."
@@ -482,10 +482,10 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         }
         SkipReason::Waived => "The instance belongs to a handler that is waived.",
         SkipReason::CopyOfHandler => {
-            "The instance belongs to an undoing. Restart it with its own id."
+            "The instance belongs to a compensation. Restart it with its own id."
         }
         SkipReason::OutdatedHandler => {
-            "The instance belongs to an undoing whose instance may have run again. Repair it alone, or waive it."
+            "The instance belongs to a compensation whose instance may have run again. Repair it alone, or waive it."
         }
         SkipReason::RunsOnce => "The instance, or a descendant, has the rule once.",
         SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",

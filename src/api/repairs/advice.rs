@@ -131,7 +131,7 @@ pub(crate) fn refusal(
         SkipReason::UndoneAncestor => {
             let ancestor = preview.undone.clone().unwrap_or_default().instance;
             format!(
-                "the undoing of its ancestor {ancestor} includes its steps, so it cannot continue alone; see: {}",
+                "the compensation of its ancestor {ancestor} includes its steps, so it cannot continue alone; see: {}",
                 instance_command("get", &ancestor, &format!("--task-hub {hub}"))
             )
         }
@@ -148,13 +148,13 @@ pub(crate) fn refusal(
             )
         }
         SkipReason::Waived => {
-            "its undoing was waived, by a person or by a rewind of its instance, so nothing may be undone; if due:yes still lists its handler, waive that".to_owned()
+            "its compensation was waived, by a person or by a rewind of its instance, so nothing may be undone; if due:yes still lists its handler, waive that".to_owned()
         }
         SkipReason::CopyOfHandler => {
-            "it belongs to an undoing, and its instance would not hear of a copy; repair the handler, or restart the handler with its own id".to_owned()
+            "it belongs to a compensation, and its instance would not hear of a copy; repair the handler, or restart the handler with its own id".to_owned()
         }
         SkipReason::OutdatedHandler => {
-            "the instance that it undoes may have run again, so it could undo steps of that run; if its steps are still right, \
+            "the instance that it undoes may have run again, so it could undo the new steps too; if its steps are still right, \
              rewind, reset or restart it with --undo-anyway, and otherwise waive it"
                 .to_owned()
         }

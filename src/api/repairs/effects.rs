@@ -51,7 +51,7 @@ fn plural(effect: StepEffect, only_waits: bool) -> &'static str {
         StepEffect::Forgotten if only_waits => "timers or locks are forgotten",
         StepEffect::SentAgain if only_waits => "locks are requested again",
         StepEffect::RunsAgain => {
-            "steps have completed, and run again if the orchestrator reaches them. Their first runs stay in effect"
+            "steps have completed, and run again if the orchestrator reaches them. Their first attempts stay in effect"
         }
         StepEffect::StartsAgain => {
             "children were purged or terminated, and start from their beginning"

@@ -63,7 +63,7 @@ pub(crate) struct RepairGroup {
 }
 
 /// `continues`: as in a rewind, or a running parent waits for its children again. `startsOver`: it gets a new first turn.
-/// `handlerRunsAgain`: its undoing is due. `startsOverAfterUndoing`: only in a preview; its handler runs, and a later pass lets it
+/// `handlerRunsAgain`: its compensation is unfinished. `startsOverAfterUndoing`: only in a preview; its handler runs, and a later pass lets it
 /// start over. `waits`: a handler runs. `continuesAfterChildren`: a later pass continues it with its children. `isUndone`: only
 /// `startOver` repairs it. `staysWithChildren`: the failure of a child stays. `stays`: it was cancelled or terminated.
 /// `needsPerson`: see `reason`.
@@ -117,7 +117,7 @@ impl Treatment {
             Treatment::StartsOver => ["starts over", "start over"],
             Treatment::HandlerRunsAgain => ["runs its handler again", "run their handlers again"],
             Treatment::StartsOverAfterUndoing => {
-                ["starts over after its undoing", "start over after their undoing"]
+                ["starts over after its compensation", "start over after their compensation"]
             }
             Treatment::Waits => {
                 ["waits for a handler or a parent", "wait for a handler or a parent"]

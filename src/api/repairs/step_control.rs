@@ -321,7 +321,7 @@ impl HubView {
                     .to_owned(),
             );
         } else if request.action != StepAction::Fire {
-            preview.warnings.push("a worker that is executing the activity is not stopped, so that run can still take effect".to_owned());
+            preview.warnings.push("a worker that is executing the activity is not stopped, so that attempt can still take effect".to_owned());
         }
         preview.warnings.extend(request.retry_warning());
         Ok(RepairPreview { step: Some(number), ..preview })

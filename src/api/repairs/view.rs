@@ -181,7 +181,7 @@ pub(crate) fn affected_steps(root: &str, groups: Vec<StepGroup>) -> Vec<Affected
             Stored::Forgotten if only_waits => (StepEffect::Forgotten, "is forgotten"),
             Stored::RunsAgain => (
                 StepEffect::RunsAgain,
-                "has completed, and runs again if the orchestrator reaches it. Its first run stays in effect",
+                "has completed, and runs again if the orchestrator reaches it. Its first attempt stays in effect",
             ),
             Stored::StartsAgain => {
                 (StepEffect::StartsAgain, "was purged or terminated, and starts from its beginning")

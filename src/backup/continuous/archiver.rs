@@ -104,7 +104,9 @@ impl Archiver {
             // A single failure is normal when a leader changes.
             match cuts.intervals_after_failure {
                 1 => tracing::info!(%error, "the continuous backup has skipped a restore point"),
-                _ => tracing::warn!(%error, "the continuous backup has skipped another restore point"),
+                _ => {
+                    tracing::warn!(%error, "the continuous backup has skipped another restore point")
+                }
             }
         }
         cuts.plan_next(began, cut.is_ok());

@@ -176,7 +176,7 @@ impl Target {
             return self.print_done("was cancelled");
         }
         answer.warnings.iter().for_each(|warning| output::note(warning));
-        self.print_done("cancel requested")
+        self.print_done("cancellation requested")
     }
 
     pub(super) async fn terminate(mut self, options: TerminateOptions) -> anyhow::Result<()> {

@@ -97,7 +97,7 @@ pub(super) enum InstanceCommand {
     /// Cancel an instance and its descendants, and start its handler.
     ///
     /// No further step starts. After the running steps, the instance is terminated, and its handler can undo them. The
-    /// command returns at once. `durahub hub handler` sets the handler.
+    /// command returns at once. `durahub hub rule --on-cancel` sets the handler.
     Cancel(ActionArgs<CancelOptions>),
     /// Terminate an instance.
     Terminate {
@@ -115,13 +115,13 @@ pub(super) enum InstanceCommand {
     Restart(ActionArgs<RestartOptions>),
     /// Do the next safe thing for an instance and its failed descendants, and say what is left.
     ///
-    /// A failed instance continues from its failed step. If its undoing is due, its handler runs again. With --start-over, an
+    /// A failed instance continues from its failed step. If its compensation is unfinished, its handler runs again. With --start-over, an
     /// instance that was undone runs again from its beginning. Completed children stay untouched. The command waits for the
     /// handlers. After an interruption, the same command continues.
     Repair(family::RepairArgs),
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
     ///
-    /// The server refuses if new steps, such as a refund, have followed the failure, or if a handler with --undoes has begun a step.
+    /// The server refuses if new steps, such as a refund, have followed the failure, or if a compensation handler (--undoes) has begun a step.
     Rewind(repair::RewindArgs),
     /// Continue an instance from just before a step.
     ///
@@ -129,7 +129,7 @@ pub(super) enum InstanceCommand {
     Reset(repair::ResetArgs),
     /// Say that a person has settled what a failed or terminated handler has left undone.
     ///
-    /// Until a handler with --undoes has completed or is waived, its instance cannot be restarted or reset. After the waiver, no
+    /// Until a compensation handler (--undoes) has completed or is waived, its instance cannot be restarted or reset. After the waiver, no
     /// repair runs the handler again. `durahub instance list due:yes` lists the handlers that need a repair or a waiver.
     Waive {
         /// Id of the handler, or of its instance.

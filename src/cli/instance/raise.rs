@@ -37,7 +37,7 @@ pub(in crate::cli) struct RaiseArgs {
     /// For --start: tag of the instance. Repeat the option for several tags.
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag, requires = "start")]
     tags: Vec<(String, String)>,
-    /// For --start: also begin a new run if the instance has the status failed or terminated.
+    /// For --start: also begin a new instance if the instance has the status failed or terminated.
     #[arg(
         long,
         value_enum,

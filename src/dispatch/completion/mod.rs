@@ -642,7 +642,7 @@ impl CompletionHandler {
                 guard.end = None;
             } else if !matches!(error, Error::NotLeader { .. } | Error::Stopping) {
                 let (hub, instance) = (self.dispatcher.metrics.hub_name(*hub), key.instance());
-                tracing::warn!(%hub, %instance, %error, "could not store a result; the work item runs again after a pause");
+                tracing::warn!(%hub, %instance, %error, "could not store a result; the work item runs again after a backoff");
                 guard.end = Some(Cause::Failed);
             }
         })?;

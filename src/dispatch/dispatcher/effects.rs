@@ -49,7 +49,7 @@ impl Dispatcher {
                 tracing::warn!(
                     hub = %self.metrics.hub_name(at.hub),
                     instance = at.instance,
-                    "a handler has failed, or was terminated before its undoing was complete; see docs/alerts.md#durahubhandlerfailed"
+                    "a handler has failed, or was terminated before its compensation was complete; see docs/alerts.md#durahubhandlerfailed"
                 );
             }
             Effect::ActivitiesDropped { at, count, exceeds_limit } => {

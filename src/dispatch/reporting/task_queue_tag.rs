@@ -24,7 +24,7 @@ impl TaskQueueTag {
             tracing::warn!(
                 hub = %self.metrics.hub_name(hub),
                 "the tag {TAG} has no effect, because Durahub has no task queues; set the rate of the queue with \
-                 `durahub hub limit --per-second` (docs/migration.md)"
+                 `durahub hub rule --per-second` (docs/migration.md)"
             );
         }
     }

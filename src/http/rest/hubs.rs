@@ -146,7 +146,7 @@ async fn get_failures(request: ApiRequest) -> Answer<Failures> {
     Ok(Json(hub.failures(query.unwrap_or_default(), since).await?))
 }
 
-/// Returns the runs, failures and durations of each activity, orchestration and entity in the last hour.
+/// Returns the counts, failures and durations of each activity, orchestration and entity in the last hour.
 #[utoipa::path(get, path = "/hubs/{hub}/health", tag = "Task hubs",
     params(("only", Query)), responses((status = 200, body = HubHealth)))]
 async fn get_health(request: ApiRequest) -> Answer<HubHealth> {

@@ -255,7 +255,7 @@ async fn rewind_orchestration(request: ApiRequest) -> Result<StatusCode, Problem
 /// Cancels an orchestration and its descendants.
 ///
 /// No further step starts. After the running steps, the orchestration is terminated, and its handler starts. The request
-/// returns at once, and is safe to repeat. It fails with 409 if the orchestration has ended without a cancel.
+/// returns at once, and is safe to repeat. It fails with 409 if the orchestration has ended without a cancellation.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/cancel", tag = "Orchestrations",
     request_body = CancelOptions, responses((status = 204)))]
 async fn cancel_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {

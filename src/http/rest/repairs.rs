@@ -105,7 +105,7 @@ async fn control_step(request: ApiRequest) -> Result<Response, Problem> {
     Ok(request.apply_without_answer(ControlStep { id, step, request: body }).await?.into_response())
 }
 
-/// Begins the next attempt of each activity with this name that the server retries, and that is in a pause.
+/// Begins the next attempt of each activity with this name that the server retries, and that is in backoff.
 ///
 /// Limits still apply.
 #[utoipa::path(post, path = "/hubs/{hub}/activities/{name}/resend", tag = "Orchestrations",

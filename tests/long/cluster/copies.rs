@@ -61,7 +61,7 @@ async fn copies_do_not_join_their_cluster_and_form_a_separate_one() {
     for id in 1..=3 {
         let (code, log) = cluster.start_refused(10 + id).await;
         assert_eq!(code, REFUSED, "{log}");
-        assert!(log.contains("copied folders, run `durahub cluster new-id`"), "{log}");
+        assert!(log.contains("copied directories, run `durahub cluster new-id`"), "{log}");
     }
 
     let mut command = Command::new(binary());

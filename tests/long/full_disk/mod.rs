@@ -94,7 +94,8 @@ async fn fill_disk_and_recover(
     assert_eq!(status.code(), Some(STORAGE_FAULT), "{status}");
     let errors: Vec<_> = log.lines().filter(|line| line.contains("\"ERROR\"")).collect();
     assert_eq!(errors.len(), 1, "there must be one error:\n{}", errors.join("\n"));
-    for part in ["storage fault, the process exits", why, "free disk space for the data directory"] {
+    for part in ["storage fault, the process exits", why, "free disk space for the data directory"]
+    {
         assert!(errors[0].contains(part), "{part:?} is missing in {}", errors[0]);
     }
     assert!(acknowledged.len() > CLIENTS, "only {} instances were started", acknowledged.len());

@@ -195,7 +195,10 @@ async fn a_cancelled_instance_returns_only_with_the_option() {
     client.terminate("plan", "").await;
     client.wait("plan").await;
     for refused in [renew.to_owned(), format!("{renew} --replace failed")] {
-        line(&server, &refused).await.code(9).says("status Terminated; to begin a new run anyway");
+        line(&server, &refused)
+            .await
+            .code(9)
+            .says("status Terminated; to begin a new instance anyway");
     }
     line(&server, &format!("{renew} --replace running")).await.code(4).says("start.replace: ");
     let nameless =

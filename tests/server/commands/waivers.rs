@@ -188,7 +188,7 @@ async fn no_repair_of_an_ancestor_repeats_a_child_and_no_purge_frees_its_id() {
     client.wait("trip").await;
     for purge in ["a", "trip --recursive"] {
         let refused = line(&server, &format!("instance purge {purge}")).await;
-        refused.code(4).says("the child a is due").says(&handler);
+        refused.code(4).says("the child a is unfinished").says(&handler);
     }
     for repair in ["restart trip", "reset trip --to 0 --yes", "rewind trip"] {
         let refused = line(&server, &format!("instance {repair}")).await;

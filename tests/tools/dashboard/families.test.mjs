@@ -55,7 +55,7 @@ async function openRepair(page) {
 
 async function letThemStartOver(page) {
   await link(page, "Let undone instances start over…").click();
-  await shows(page, "table.plan", /70 start over after their undoing/);
+  await shows(page, "table.plan", /70 start over after their compensation/);
 }
 
 for (const name of [...OUTAGE, `bad-data-${BAD_DATA}`, ...LARGE.map((it) => `large-${it}`)]) setSignal(name);

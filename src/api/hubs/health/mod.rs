@@ -37,13 +37,13 @@ pub(crate) struct HubHealth {
     pub(crate) names: Vec<NameHealth>,
     /// Beginning of the hour.
     pub(crate) since: Time,
-    /// The last start of a node. Its earlier runs are missing.
+    /// The last start of a node. Its earlier figures are missing.
     pub(crate) complete_since: Time,
-    /// Nodes that have not answered, or that have an older version. Their runs are missing.
+    /// Nodes that have not answered, or that have an older version. Their figures are missing.
     pub(crate) missing_nodes: Vec<u64>,
 }
 
-/// The figures of one name. A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation
+/// The figures of one name. `runs` counts the attempts of an activity, the ended generations of an orchestration, or the operations
 /// of an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -52,9 +52,9 @@ pub(crate) struct NameHealth {
     /// `(other)` stands for the names beyond the limit of a node.
     pub(crate) name: String,
     pub(crate) runs: u64,
-    /// A cancel and a termination are no failures.
+    /// A cancellation and a termination are no failures.
     pub(crate) failed: u64,
-    /// The durations of the successful runs. For an entity, those of its batches.
+    /// The durations of the successful attempts or generations. For an entity, those of its batches.
     pub(crate) duration: Option<Percentiles>,
     /// Work items that workers have now. For an orchestrator, its running instances.
     pub(crate) running: u64,
@@ -75,7 +75,7 @@ pub(crate) struct NameHealth {
     pub(crate) points: Vec<RunPoint>,
 }
 
-/// The beginning of the innermost error of a run. The role viewer sees no message.
+/// The beginning of the innermost error of a failure. The role viewer sees no message.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RunError {

@@ -29,11 +29,11 @@ const USUAL_RUNS: u64 = 10;
 const SLOW_FACTOR: i64 = 3;
 const SLOW_DELAY: i64 = SECOND / 2;
 
-/// Most recent runs of a name fail.
+/// Most of the recent attempts, instances or operations of a name fail.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq)]
 pub(crate) struct Failing {
     pub(crate) since: Time,
-    /// The runs since this time, and how many of them have failed.
+    /// The attempts, instances or operations since this time, and how many of them have failed.
     pub(crate) runs: u64,
     pub(crate) failed: u64,
 }

@@ -39,7 +39,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 20] = [
     ("custom", "approval", "text in the custom status, or a field such as stage=approved"),
     ("version", "2", "version of the orchestrator"),
     ("root", "yes", "yes hides child orchestrations, no shows only them"),
-    ("handler", "no", "no hides the handlers of cancels and failures, yes shows only them"),
+    ("handler", "no", "no hides the handlers of cancellations and failures, yes shows only them"),
     ("parent", "order-7", "children of this instance"),
     ("idle", "10m", "has not run for this time; without status:, only active instances"),
     ("held", "yes", "waits for a worker whose code fits its history"),
@@ -48,7 +48,7 @@ pub(crate) const KEYS: [(&str, &str, &str); 20] = [
     (
         "due",
         "yes",
-        "a handler that has failed, or whose undoing was terminated, and that is not waived",
+        "a handler that has failed, or whose compensation was terminated, and that is not waived",
     ),
     ("job", "3", "this job was the last one that has changed the instance"),
 ];

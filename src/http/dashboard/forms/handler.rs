@@ -52,7 +52,7 @@ pub(super) async fn form(
         p { "A handler is an orchestration that starts once when an instance does not complete. Its input lists the steps of this instance." }
         @if name.is_empty() { (required(values, "name", "Orchestrator, in which * stands for any text", &names)) }
         div.columns {
-            (optional(values, "on-cancel", "After a cancel or a deadline", if_empty))
+            (optional(values, "on-cancel", "After a cancellation or a deadline", if_empty))
             (optional(values, "on-failure", "After a failure or a termination", if_empty))
         }
         (choice(values, "undoes", "Do these handlers undo steps?", &UNDOES))

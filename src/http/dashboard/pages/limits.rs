@@ -1,4 +1,4 @@
-//! The limits of a task hub, with the work that runs and waits, and its handlers.
+//! The page "Rules": the limits of a task hub, with the work that runs and waits, and its handlers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +24,9 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
         let work = count(uncounted, "piece of work that was", "pieces of work that were");
         notes.push(format!("the limit that you have set does not count {work} already running"));
     }
-    page.live("Limits", html! {
+    page.live("Rules", html! {
         div.title {
-            h1 { "Limits" }
+            h1 { "Rules" }
             @if may_change {
                 div.actions {
                     (form_button(&page.links.page("limit-pause"), "Pause a name…"))
@@ -59,7 +59,7 @@ pub(super) fn limit_table(page: &Page, limits: &[Limit]) -> Markup {
 
 pub(super) fn handler_table(page: &Page, handlers: &[Handlers]) -> Markup {
     let form = page.may(Call::SetSettings).then(|| page.links.page("handler"));
-    let mut headings = vec!["Orchestrator", "After a cancel", "After a failure"];
+    let mut headings = vec!["Orchestrator", "After a cancellation", "After a failure"];
     headings.extend(form.is_some().then_some("Actions"));
     let rows = html! {
         @for it in handlers {
@@ -82,7 +82,7 @@ fn handler_section(page: &Page, handlers: &[Handlers]) -> Markup {
             @if page.may(Call::SetSettings) { div.actions { (form_button(&page.links.page("handler"), "Add handlers…")) } }
         }
         @if handlers.is_empty() {
-            p.muted { "No orchestration starts after a cancel or a failure." }
+            p.muted { "No orchestration starts after a cancellation or a failure." }
         } @else {
             (handler_table(page, handlers))
         }

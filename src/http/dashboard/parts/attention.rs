@@ -290,7 +290,7 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             )
         }
         HubProblem::Paused { name: limit, waiting } => {
-            link = Some(("Limits".to_owned(), links.section(Section::Limits)));
+            link = Some(("Rules".to_owned(), links.section(Section::Limits)));
             format!(
                 "{} waiting, because {} is paused.",
                 count(waiting, "work item is", "work items are"),
@@ -324,7 +324,7 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             let [one, many] = ["activity has", "activities have"]
                 .map(|words| format!("{} {words}", name(&it.name)));
             format!(
-                "{} run for up to {}. The longest recent run took {}.",
+                "{} run for up to {}. The longest recent attempt took {}.",
                 count(it.count, &one, &many),
                 rough_duration(Time(it.since).age()),
                 rough_duration(it.longest)

@@ -24,7 +24,7 @@ const SECTIONS: [(Section, &str, char); 9] = [
     (Section::Entities, "Entities", 'e'),
     (Section::Schedules, "Schedules", 's'),
     (Section::Workers, "Workers", 'w'),
-    (Section::Limits, "Limits", 'l'),
+    (Section::Limits, "Rules", 'l'),
     (Section::Jobs, "Jobs", 'j'),
     (Section::Cluster, "Cluster", 'c'),
 ];
@@ -33,7 +33,7 @@ const KEYS: [(&str, &str); 10] = [
     ("/", "Search"),
     (
         "g, then o h i e s w l j c",
-        "Go to Overview, Health, Orchestrations, Entities, Schedules, Workers, Limits, Jobs, Cluster",
+        "Go to Overview, Health, Orchestrations, Entities, Schedules, Workers, Rules, Jobs, Cluster",
     ),
     ("j k", "Move to the next or the previous row"),
     ("Enter", "Open the row"),

@@ -172,7 +172,7 @@ def one_command_repairs_the_outage_although_its_node_is_killed(nodes, victim):
     start_node(victim)
     slow.unlink()
     equal(repair.wait(LIMIT), 0, "the exit code of the repair")
-    assert "70 start over after their undoing" in log("repair"), log("repair")
+    assert "70 start over after their compensation" in log("repair"), log("repair")
 
     until("195 payouts complete", lambda: count("parent:run", "status:completed") == 195)
     until("the bad data fails again", lambda: status(f"payout-{BAD_DATA}") == "Failed")

@@ -172,10 +172,10 @@ fn error(error: &RunError) -> Markup {
 
 fn chart_of_runs(it: &NameHealth) -> Chart<'static, RunPoint> {
     Chart {
-        title: if it.kind == ItemKind::Orchestrator {
-            "Ended per minute"
-        } else {
-            "Runs per minute"
+        title: match it.kind {
+            ItemKind::Orchestrator => "Ended per minute",
+            ItemKind::Activity => "Attempts per minute",
+            ItemKind::Entity => "Operations per minute",
         },
         summary: html! { b { (number(it.runs)) } " " (it.noun()) " · " b { (number(it.failed)) } " failed (" (it.failed_share()) ")" },
         layers: &[("failed", "red", |it| it.failed), ("other", "pale", |it| it.runs - it.failed)],
@@ -189,8 +189,8 @@ fn footnote(health: &HubHealth) -> Markup {
     html! {
         p.footnote {
             span {
-                "A run is an attempt of an activity, an orchestration that has ended or continued as new, or an operation of an entity. "
-                "The figures cover the last hour, and the durations only successful runs."
+                "The column Runs counts the attempts of an activity, the ended generations of an orchestration, or the operations of an entity. "
+                "The figures cover the last hour, and the durations only successes."
                 @if health.complete_since > health.since {
                     " A node started " (relative_time(health.complete_since)) ", and has no earlier figures."
                 }

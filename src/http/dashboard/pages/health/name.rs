@@ -149,7 +149,7 @@ fn causes(links: &Links, it: &NameHealth) -> Markup {
     html! {
         h2 { "Errors by cause" }
         @if it.causes.is_empty() {
-            p.muted { "No run has failed." }
+            p.muted { "Nothing has failed." }
         } @else {
             (table("Errors", &["#Count", "Last error with this cause", "First", "Last", "Last instance"], rows))
         }

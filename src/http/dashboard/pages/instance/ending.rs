@@ -10,7 +10,7 @@ use crate::http::dashboard::parts::{instance_link, status_badge};
 pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
     html! {
         @if let Some(time) = ending.cancelled_at {
-            p { "The cancel began " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
+            p { "The cancellation began " (relative_time(time)) @if let Some(reason) = ending.explanation() { ": " (reason) } @else { "." } }
         }
         @if let Some(text) = ending.late_stop_text() { p { "It was " (text) "." } }
         @if let Some(time) = ending.deadline_at { p { "Its deadline is " (exact_time(time)) "." } }
@@ -21,7 +21,7 @@ pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
             p { "Handlers before the repair:" @for id in &ending.earlier_handler_instance_ids { " " (instance_link(&page.links, id)) } }
         }
         @if ending.is_waived { p { "The handler is waived, so no repair runs it again." } }
-        @if let Some(id) = &ending.undone_with { p { "The undoing of " (instance_link(&page.links, id)) " includes its steps." } }
+        @if let Some(id) = &ending.undone_with { p { "The compensation of " (instance_link(&page.links, id)) " includes its steps." } }
         @if let Some(text) = ending.unawaited_text() { p { "Activities that it has not awaited: " (text) "." } }
         @if let Some(id) = &ending.handler_of { p { "It handles the end of " (instance_link(&page.links, id)) "." } }
     }

@@ -228,7 +228,7 @@ impl Tree<'_> {
         let text = if child.is_some() || is_unreadable {
             "Open the page of this child"
         } else {
-            "This run of the child is not stored"
+            "This generation of the child is not stored"
         };
         self.rows.push(Row {
             depth: depth + 1,
