@@ -13,7 +13,7 @@ use crate::decide::hubs::freeze;
 /// Result of a command: events, row changes, reply and effects.
 #[derive(Debug)]
 pub struct Applied {
-    /// Events that the command caused. Only tests and logging use them.
+    /// Events that the command caused. The changes and some effects are derived from them, so a caller need not read them.
     pub events: Vec<Event>,
     /// Rows to write. The caller must write all of them in one atomic batch.
     pub changes: Changes,

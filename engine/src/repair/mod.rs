@@ -54,7 +54,7 @@ pub(crate) use to_end::TERMINATED;
 #[doc(hidden)]
 pub use triage::{
     ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,
-    Problem, Treatment, Verdict,
+    MemberDecision, Problem, Treatment,
 };
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.

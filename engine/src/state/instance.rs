@@ -263,7 +263,7 @@ pub struct InstanceRecord {
     #[doc(hidden)]
     #[prost(bool, tag = "118")]
     pub is_waived: bool,
-    /// Whether this handler has ended when all nodes knew waivers. Otherwise only its instance may know that it has continued.
+    /// True if a rewind of its instance will notify this handler. False for handlers that ended before command set 13.
     #[doc(hidden)]
     #[prost(bool, tag = "119")]
     pub hears_of_waiver: bool,

@@ -142,7 +142,7 @@ impl Api {
         for id in ids.iter().filter(|id| !is_entity(id)) {
             let record = self.record(hub, id).await?.filter(|it| it.is_terminal());
             if let Some(handler) = record.as_ref().and_then(|it| it.handler_before_purge())
-                && !self.await_news_of(hub, id, handler).await?
+                && !self.wait_until_waiver_arrives(hub, id, handler).await?
             {
                 return Err(due_child(id, handler));
             }
@@ -470,7 +470,7 @@ impl Api {
             for node in nodes.into_iter().filter(|it| known.insert(it.target.instance.clone())) {
                 if let Some(handler) = node.due_handler.filter(|_| node.parent.is_some())
                     && self.has_obstacles(hub)
-                    && !self.await_news_of(hub, &node.target.instance, &handler).await?
+                    && !self.wait_until_waiver_arrives(hub, &node.target.instance, &handler).await?
                 {
                     return Ok(Err(Kept::Due { child: node.target.instance, handler }));
                 }

@@ -46,7 +46,7 @@ impl Api {
         let warning = self.continuing_parent(hub.id, &handled).await?;
         let waive = Waive { at: InstanceKey::new(hub.id, &handler), handled: handled.clone() };
         self.change(hub.id, &handler, Command::Waive(waive), "handler waived").await?;
-        self.await_news_of(hub.id, &handled, &handler).await?;
+        self.wait_until_waiver_arrives(hub.id, &handled, &handler).await?;
         Ok(Waiver { handler, was_waived: is_waived, warning })
     }
 
@@ -115,8 +115,8 @@ impl Api {
         }
     }
 
-    /// Waits a moment until an instance knows that its undoing is no longer due. Returns whether it does.
-    pub(crate) async fn await_news_of(
+    /// Waits a moment until an instance knows that its compensation is no longer unfinished. Returns whether it does.
+    pub(crate) async fn wait_until_waiver_arrives(
         &self,
         hub: HubId,
         instance: &str,

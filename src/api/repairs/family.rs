@@ -128,9 +128,9 @@ impl Api {
             .collect();
         let accepted: Vec<_> =
             stream::iter(proposals).buffered(READS_AT_ONCE).try_collect().await?;
-        for verdict in &mut plan.verdicts {
-            if verdict.command.is_some_and(|index| !accepted[index]) {
-                verdict.treatment = Treatment::Waits;
+        for decision in &mut plan.decisions {
+            if decision.command.is_some_and(|index| !accepted[index]) {
+                decision.treatment = Treatment::Waits;
             }
         }
         Ok(!accepted.contains(&false))

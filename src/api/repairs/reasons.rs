@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::advice::names;
-use crate::engine::repair::{Problem, Verdict};
+use crate::engine::repair::{MemberDecision, Problem};
 
 /// `tryAgain`: remove the cause, and repair again. `wait`: repair again later. `settleHandler`: finish the compensation in another
 /// way, or waive it. `decide`: find out what is in effect, and choose a rewind or a reset.
@@ -157,14 +157,14 @@ impl Reason {
     }
 
     /// Returns the text for a group of instances. It names the steps of the first one.
-    pub(super) fn explain(&self, verdicts: &[&Verdict]) -> String {
-        let example = verdicts.iter().find(|it| !it.causes.is_empty());
+    pub(super) fn explain(&self, decisions: &[&MemberDecision]) -> String {
+        let example = decisions.iter().find(|it| !it.causes.is_empty());
         let (causes, later) =
             example.map_or((&[][..], &[][..]), |it| (&it.causes, &it.later_steps));
         // A node of version 0.1.2 names no steps.
         let names =
             |steps: &[_]| if steps.is_empty() { "further steps".to_owned() } else { names(steps) };
-        let steps = match causes.first().filter(|_| verdicts.len() > 1) {
+        let steps = match causes.first().filter(|_| decisions.len() > 1) {
             Some(first) => format!("{} (for example in {})", names(causes), first.instance),
             None => names(causes),
         };

@@ -180,7 +180,7 @@ impl Api {
         // A program may repair an order as soon as it has seen the end of its handler, before the order has.
         if let (Some(refusal), Some(undone)) = (&checked.preview.refusal, &checked.preview.undone)
             && refusal.reason == SkipReason::DueUndoing
-            && self.await_news_of(hub, &refusal.instance, &undone.instance).await?
+            && self.wait_until_waiver_arrives(hub, &refusal.instance, &undone.instance).await?
         {
             checked = Box::pin(self.ask_family(query, options)).await?;
         }

@@ -10,7 +10,7 @@ use super::effects::{EffectLine, effect_lines};
 use super::reasons::{Reason, Remedy};
 use super::view::{AffectedSteps, affected_steps};
 use crate::engine::repair::{
-    self, FamilyPlan, FamilyRequest, Problem, StepEffect, StepGroup, Verdict,
+    self, FamilyPlan, FamilyRequest, MemberDecision, Problem, StepEffect, StepGroup,
 };
 
 /// Maximum number of instance ids in a group.
@@ -88,14 +88,14 @@ impl Treatment {
         self <= Treatment::StartsOver
     }
 
-    fn of(verdict: &Verdict, is_preview: bool) -> (Treatment, Option<Problem>) {
+    fn of(decision: &MemberDecision, is_preview: bool) -> (Treatment, Option<Problem>) {
         use repair::Treatment as Chosen;
-        let treatment = match verdict.treatment {
-            Chosen::HandlerRunsAgain | Chosen::Waits if is_preview && verdict.goes_on_later => {
+        let treatment = match decision.treatment {
+            Chosen::HandlerRunsAgain | Chosen::Waits if is_preview && decision.goes_on_later => {
                 Treatment::StartsOverAfterUndoing
             }
-            Chosen::FollowsChildren if verdict.goes_on_later => Treatment::ContinuesAfterChildren,
-            Chosen::Continues | Chosen::StartsOver if !is_preview && verdict.goes_on_later => {
+            Chosen::FollowsChildren if decision.goes_on_later => Treatment::ContinuesAfterChildren,
+            Chosen::Continues | Chosen::StartsOver if !is_preview && decision.goes_on_later => {
                 Treatment::Waits
             }
             Chosen::Continues => Treatment::Continues,
@@ -150,31 +150,33 @@ impl RepairReport {
 
     fn new(plan: &FamilyPlan, request: &FamilyRequest, is_preview: bool) -> RepairReport {
         let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for verdict in &plan.verdicts {
-            let (treatment, problem) = Treatment::of(verdict, is_preview);
-            let reason = problem.map(|it| Reason::of(it, verdict.may_be_reset));
-            members.entry((treatment, reason)).or_default().push(verdict);
+        for decision in &plan.decisions {
+            let (treatment, problem) = Treatment::of(decision, is_preview);
+            let reason = problem.map(|it| Reason::of(it, decision.may_be_reset));
+            members.entry((treatment, reason)).or_default().push(decision);
         }
-        let group =
-            |((treatment, reason), verdicts): ((Treatment, Option<Reason>), Vec<&Verdict>)| {
-                let count = verdicts.len() as u32;
-                let explanation =
-                    reason.map(|it| format!(": {}", it.explain(&verdicts))).unwrap_or_default();
-                RepairGroup {
-                    treatment,
-                    reason: reason.map(|it| it.word.to_owned()),
-                    remedy: reason.map(|it| it.remedy),
-                    count,
-                    text: format!("{}{explanation}", treatment.text(count)),
-                    instance_ids: verdicts
-                        .iter()
-                        .take(IDS_MAX)
-                        .map(|it| it.instance.clone())
-                        .collect(),
-                }
-            };
+        let group = |((treatment, reason), decisions): (
+            (Treatment, Option<Reason>),
+            Vec<&MemberDecision>,
+        )| {
+            let count = decisions.len() as u32;
+            let explanation =
+                reason.map(|it| format!(": {}", it.explain(&decisions))).unwrap_or_default();
+            RepairGroup {
+                treatment,
+                reason: reason.map(|it| it.word.to_owned()),
+                remedy: reason.map(|it| it.remedy),
+                count,
+                text: format!("{}{explanation}", treatment.text(count)),
+                instance_ids: decisions
+                    .iter()
+                    .take(IDS_MAX)
+                    .map(|it| it.instance.clone())
+                    .collect(),
+            }
+        };
         let steps = affected_steps("", plan.steps.clone());
-        let is_waiting = plan.verdicts.iter().any(|it| {
+        let is_waiting = plan.decisions.iter().any(|it| {
             matches!(it.treatment, repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits)
         });
         RepairReport {
@@ -210,12 +212,12 @@ impl RepairReport {
 }
 
 fn repeats(plan: &FamilyPlan, steps: &[AffectedSteps]) -> Vec<String> {
-    let starts_over = |it: &&Verdict| match it.treatment {
+    let starts_over = |it: &&MemberDecision| match it.treatment {
         repair::Treatment::HandlerRunsAgain | repair::Treatment::Waits => it.goes_on_later,
         treatment => treatment == repair::Treatment::StartsOver,
     };
     let mut texts = Vec::new();
-    if let count @ 1.. = plan.verdicts.iter().filter(starts_over).count() {
+    if let count @ 1.. = plan.decisions.iter().filter(starts_over).count() {
         let instances = if count == 1 { "instance" } else { "instances" };
         texts.push(format!(
             "all steps of {count} undone {instances} run again{}; the events that were seen do not arrive again, and only generated \

@@ -1,5 +1,5 @@
-//! `Rewind` is the rewind of older versions. Their logs contain the command, and a cluster uses it until all its nodes
-//! know `Repair`. It removes handled failures too, so the replay can fail.
+//! `Rewind` is the rewind of older versions. Each node that can join a cluster knows `Repair`, so only old logs
+//! need this command. It removes handled failures too, so the replay can fail.
 
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;

@@ -68,7 +68,7 @@ impl<'a> Walk<'a> {
         };
         let covers_all = !handler.found.has_handled_failure
             && trial.result.parents_with_failure == 0
-            && trial.result.verdicts.iter().all(|it| it.treatment == Treatment::Continues);
+            && trial.result.decisions.iter().all(|it| it.treatment == Treatment::Continues);
         if covers_all {
             self.result.steps.append(&mut trial.result.steps);
             self.result.arrivals.append(&mut trial.result.arrivals);

@@ -17,7 +17,7 @@ mod undoing;
 mod walk;
 
 pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
-pub use self::outcome::{FamilyPlan, Problem, Treatment, Verdict};
+pub use self::outcome::{FamilyPlan, MemberDecision, Problem, Treatment};
 
 use crate::command::RepairOptions;
 use crate::read::ListFilter;

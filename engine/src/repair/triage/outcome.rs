@@ -13,7 +13,7 @@ pub struct FamilyPlan {
     /// The commands of the pass. None depends on another.
     pub commands: Vec<RepairFamily>,
     /// What happens to each chosen orchestration that has not completed, and to the ancestors that go on.
-    pub verdicts: Vec<Verdict>,
+    pub decisions: Vec<MemberDecision>,
     /// The effects on the own steps and events of the orchestrations and handlers that go on.
     pub steps: Vec<StepGroup>,
     /// The steps that have run before, of the orchestrations that start over now or after their undoing.
@@ -39,7 +39,7 @@ pub struct FamilyPlan {
 impl FamilyPlan {
     /// Adds the plan of another family, for the dry run of a job. Leaves its commands out.
     pub fn include(&mut self, mut other: FamilyPlan) {
-        self.verdicts.append(&mut other.verdicts);
+        self.decisions.append(&mut other.decisions);
         self.matches.append(&mut other.matches);
         self.is_truncated |= other.is_truncated;
         self.include_effects(other);
@@ -63,13 +63,13 @@ impl FamilyPlan {
 
     /// Number of the orchestrations that the commands change. A handler counts for its instance.
     pub fn changes(&self) -> usize {
-        self.verdicts.iter().filter(|it| it.is_change()).count()
+        self.decisions.iter().filter(|it| it.is_change()).count()
     }
 }
 
 /// What happens to one orchestration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct MemberDecision {
     /// Id of the orchestration.
     pub instance: String,
     /// What this pass does.
@@ -87,7 +87,7 @@ pub struct Verdict {
     pub may_be_reset: bool,
 }
 
-impl Verdict {
+impl MemberDecision {
     /// Whether a command of this pass does something for the orchestration.
     pub fn is_change(&self) -> bool {
         self.treatment == Treatment::HandlerRunsAgain || self.goes_on_now()

@@ -3,7 +3,9 @@
 //! A child goes on only if its parent takes the failure back. So the question whether the parent could do this goes down the
 //! family, as a [`Gate`], and the plans of the children come up.
 
-use super::{ChildState, DiagnosedChild, Family, FamilyPlan, Member, Problem, Treatment, Verdict};
+use super::{
+    ChildState, DiagnosedChild, Family, FamilyPlan, Member, MemberDecision, Problem, Treatment,
+};
 use crate::command::{PlannedChild, RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::repair::StepEffect;
 use crate::state::{InstanceKey, InstanceRecord, Phase, SkipReason};
@@ -66,7 +68,7 @@ impl<'a> Walk<'a> {
             }
             return Outcome::Unchanged;
         };
-        let (commands, verdicts) = (self.result.commands.len(), self.result.verdicts.len());
+        let (commands, decisions) = (self.result.commands.len(), self.result.decisions.len());
         let outcome = match record.phase() {
             Phase::Active => self.visit_running(member, record),
             Phase::Completed => {
@@ -83,12 +85,12 @@ impl<'a> Walk<'a> {
             }
         };
         if !matches!(outcome, Outcome::Plan(_)) {
-            self.assign_last_command(verdicts);
+            self.assign_last_command(decisions);
         }
         if member.found.is_match {
             let has_effect =
                 matches!(outcome, Outcome::Plan(_)) || self.result.commands.len() > commands;
-            let reason = skip_reason(&self.result.verdicts[verdicts..]);
+            let reason = skip_reason(&self.result.decisions[decisions..]);
             self.result.matches.insert(member.id.clone(), (!has_effect).then_some(reason));
         }
         outcome
@@ -161,7 +163,7 @@ impl<'a> Walk<'a> {
             self.visit_children(member, Gate::Closed(Problem::ParentStays));
             return self.note(member, Treatment::NeedsPerson(problem), false);
         }
-        let (first, first_step) = (self.result.verdicts.len(), self.result.steps.len());
+        let (first, first_step) = (self.result.decisions.len(), self.result.steps.len());
         let children = self.visit_children(member, Gate::Open);
         // A parent that continued now could end again, or complete, before its other children are ready.
         if children.have_later_repair {
@@ -235,12 +237,12 @@ impl<'a> Walk<'a> {
             let is_well = matches!(phase, Some(Phase::Active | Phase::Completed));
             let outcome = self.visit(member, own_gate);
             self.name_causes_in_parent(member, parent, own_gate);
-            let is_handler_rerun = |it: &Verdict| {
+            let is_handler_rerun = |it: &MemberDecision| {
                 it.instance == member.id && it.treatment == Treatment::HandlerRunsAgain
             };
             if child.is_held
                 && is_running
-                && self.result.verdicts.last().is_some_and(is_handler_rerun)
+                && self.result.decisions.last().is_some_and(is_handler_rerun)
             {
                 self.result.waiting_parents.insert(parent.id.clone());
             }
@@ -273,11 +275,11 @@ impl<'a> Walk<'a> {
             Problem::TimedOut | Problem::MixedSteps | Problem::MayHaveEnded => &parent.found.causes,
             _ => return,
         };
-        let is_kept = |it: &&mut Verdict| {
+        let is_kept = |it: &&mut MemberDecision| {
             it.instance == child.id && it.treatment == Treatment::NeedsPerson(problem)
         };
-        if let Some(verdict) = self.result.verdicts.last_mut().filter(is_kept) {
-            verdict.causes.extend(causes.iter().cloned());
+        if let Some(decision) = self.result.decisions.last_mut().filter(is_kept) {
+            decision.causes.extend(causes.iter().cloned());
         }
     }
 
@@ -313,18 +315,18 @@ impl<'a> Walk<'a> {
         self.result.commands.push(RepairFamily { at, plan, options, reason: None });
     }
 
-    /// The verdicts from `first` on whose orchestrations go on only if an ancestor does.
-    fn planned_since(&mut self, first: usize) -> impl Iterator<Item = &mut Verdict> {
-        self.result.verdicts[first..]
+    /// The decisions from `first` on whose orchestrations go on only if an ancestor does.
+    fn planned_since(&mut self, first: usize) -> impl Iterator<Item = &mut MemberDecision> {
+        self.result.decisions[first..]
             .iter_mut()
             .filter(|it| it.goes_on_now() && it.command.is_none())
     }
 
-    /// The last command makes those changes from the verdict `first` on that have no command yet.
+    /// The last command makes those changes from the decision `first` on that have no command yet.
     fn assign_last_command(&mut self, first: usize) {
         let command = self.result.commands.len().checked_sub(1);
-        for verdict in self.result.verdicts[first..].iter_mut().filter(|it| it.is_change()) {
-            verdict.command = verdict.command.or(command);
+        for decision in self.result.decisions[first..].iter_mut().filter(|it| it.is_change()) {
+            decision.command = decision.command.or(command);
         }
     }
 
@@ -343,17 +345,17 @@ impl<'a> Walk<'a> {
 
     fn leave_to_person(&mut self, member: &Member, problem: Problem) -> Outcome {
         let outcome = self.note(member, Treatment::NeedsPerson(problem), false);
-        if let Some(verdict) = self.result.verdicts.last_mut().filter(|_| member.is_chosen) {
-            verdict.causes.clone_from(&member.found.causes);
-            verdict.later_steps.clone_from(&member.found.later_steps);
-            verdict.may_be_reset = member.children.is_empty() && !member.found.has_completed_child;
+        if let Some(decision) = self.result.decisions.last_mut().filter(|_| member.is_chosen) {
+            decision.causes.clone_from(&member.found.causes);
+            decision.later_steps.clone_from(&member.found.later_steps);
+            decision.may_be_reset = member.children.is_empty() && !member.found.has_completed_child;
         }
         outcome
     }
 
     fn push(&mut self, instance: &str, treatment: Treatment, goes_on_later: bool) {
         let (instance, causes) = (instance.to_owned(), Vec::new());
-        self.result.verdicts.push(Verdict {
+        self.result.decisions.push(MemberDecision {
             instance,
             treatment,
             goes_on_later,
@@ -380,9 +382,9 @@ fn gate_of_child(child: &DiagnosedChild, gate: Gate, is_parent_running: bool) ->
     }
 }
 
-/// Says why a job has done nothing for a match. `verdicts` are those of the match and its descendants.
-fn skip_reason(verdicts: &[Verdict]) -> SkipReason {
-    let reasons = verdicts.iter().filter_map(|it| match it.treatment {
+/// Says why a job has done nothing for a match. `decisions` are those of the match and its descendants.
+fn skip_reason(decisions: &[MemberDecision]) -> SkipReason {
+    let reasons = decisions.iter().filter_map(|it| match it.treatment {
         Treatment::Waits => Some(SkipReason::RunningHandler),
         Treatment::IsUndone => Some(SkipReason::NeedsStartOver),
         Treatment::NeedsPerson(_) => Some(SkipReason::NeedsPerson),

@@ -54,9 +54,9 @@ impl TestPartition {
     #[track_caller]
     pub(super) fn pass(&mut self, request: FamilyRequest, expected: &[(&str, Treatment)]) {
         let plan = self.plan_pass(request);
-        let verdicts: Vec<_> =
-            plan.verdicts.iter().map(|it| (&*it.instance, it.treatment)).collect();
-        assert_eq!(verdicts, expected);
+        let decisions: Vec<_> =
+            plan.decisions.iter().map(|it| (&*it.instance, it.treatment)).collect();
+        assert_eq!(decisions, expected);
         self.execute(plan);
         self.await_children();
     }
@@ -203,7 +203,7 @@ fn after_an_event_the_code_decides_whether_its_child_goes_on() {
         partition.answer("a", Vec::new());
         partition.raise_event("a", "cancel");
         let plan = partition.plan_pass(request(&["a"], false, 1));
-        assert_eq!(plan.verdicts[0].treatment == NeedsPerson(MayHaveEnded), !reports_ends);
+        assert_eq!(plan.decisions[0].treatment == NeedsPerson(MayHaveEnded), !reports_ends);
         partition.execute(plan);
         assert_eq!(partition.record("c").status(), Failed, "the child waits for the turn");
         partition.answer("a", Vec::from_iter(gives_up.then(|| schedule_activity(2))));

@@ -23,8 +23,12 @@ impl SharedEngine {
     /// Free bytes below which a leader refuses deletions. `None` after the split.
     ///
     /// A follower cannot refuse a command, so all writes wait below half of this number.
-    pub(super) fn deletion_floor(&self, disk: Disk) -> Option<u64> {
+    fn deletion_floor(&self, disk: Disk) -> Option<u64> {
         Some((self.shared_bytes()? / DELETION_FRACTION).max(disk.margin() / 4))
+    }
+
+    pub(super) fn allows_deletions(&self, disk: Disk) -> bool {
+        self.deletion_floor(disk).is_none_or(|floor| disk.free >= floor)
     }
 
     fn must_wait(&self, disk: Disk) -> bool {
@@ -76,7 +80,7 @@ impl DiskSpace for SharedEngine {
 
     fn may_delete_chunks(&self) -> bool {
         let disk = self.engine.reserve.disk().ok();
-        disk.is_none_or(|disk| Some(disk.free) >= self.deletion_floor(disk))
+        disk.is_none_or(|disk| self.allows_deletions(disk))
     }
 
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {

@@ -66,7 +66,7 @@ impl SharedEngine {
             return Ok(false);
         }
         let (needed, available) = self.split_space(disk);
-        let may_purge = Some(disk.free) >= self.deletion_floor(disk);
+        let may_purge = self.allows_deletions(disk);
         if may_purge && self.split.should_wait(needed, available, Instant::now()) {
             return Ok(false);
         }
