@@ -4,11 +4,13 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
+use durahub_proto::wire::HistoryEvent;
+use durahub_proto::wire::history_event::EventType;
 use harness::TestServer;
 use harness::nodes::CLUSTER_LIMIT;
-use harness::wait::{until_time, within_time};
+use harness::wait::{output, until_time, within_time};
 use tokio::io::AsyncWriteExt as _;
 
 use super::suite::{Server, execute};
@@ -30,18 +32,33 @@ async fn order_of_the_readme_survives_a_killed_server() {
     command.stdin(Stdio::piped()).stdout(fs::File::create(&log).unwrap());
     let mut program = command.spawn().unwrap();
 
-    // The test kills the server as soon as a reader could.
-    let asks = async || printed().contains("Enter");
-    until_time(CLUSTER_LIMIT, "the program asks for the approval", asks).await;
+    // Waiting for the process would close its input.
+    let mut keyboard = program.stdin.take().unwrap();
+    type_command("durahub instance start", &endpoint);
+    let client = server.client();
+    let has_result = |it: &HistoryEvent| matches!(it.event_type, Some(EventType::TaskCompleted(_)));
+    let is_charged = async || client.history("order-1").await.iter().any(has_result);
+    until_time(CLUSTER_LIMIT, "the card is charged", is_charged).await;
     server.kill9();
     assert!(!printed().contains("Shipped"), "{}", printed());
-    // The program must also work if its client finds no server at first.
-    program.stdin.take().unwrap().write_all(b"\n").await.unwrap();
     server.restart_same_ports().await;
+    type_command("durahub instance raise", &endpoint);
+    server.client().output_of_long_run("order-1").await;
+    keyboard.write_all(b"\n").await.unwrap();
 
     let ended = within_time(PROGRAM_LIMIT, "the program ends", program.wait()).await.unwrap();
     assert!(ended.success(), "{}", printed());
     assert_eq!(printed(), code_block("README.md", "text"));
+}
+
+/// Runs the line of the README that begins with this text.
+fn type_command(beginning: &str, endpoint: &str) {
+    let readme = fs::read_to_string(harness::project("README.md")).unwrap();
+    let line = readme.lines().find(|it| it.starts_with(beginning)).expect(beginning);
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(line.replacen("durahub", "\"$0\"", 1)).arg(harness::binary());
+    let ended = output(shell.env("DURAHUB_ENDPOINT", endpoint));
+    assert!(ended.status.success(), "{line}: {ended:?}");
 }
 
 #[test]
