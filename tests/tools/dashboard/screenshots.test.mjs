@@ -8,13 +8,14 @@ import fs from "node:fs";
 import path from "node:path";
 import { after, test } from "node:test";
 import { promisify } from "node:util";
-import { forEach, untilReaches } from "./bulk.mjs";
+import { forEach, search, untilReaches } from "./bulk.mjs";
 import { button, link, shows } from "./reading.mjs";
-import { DURAHUB, SOURCES, Server, cleanUp, launchBrowser, startProcess, withPage } from "./support.mjs";
+import { DURAHUB, SOURCES, Server, cleanUp, launchBrowser, startProcess, until, withPage } from "./support.mjs";
 
 const PICTURES = path.join(SOURCES, "../../../deploy/screenshots");
-const PROFILE = { viewport: { width: 1280, height: 800 }, colorScheme: "light" };
+const PROFILE = { viewport: { width: 1280, height: 720 }, colorScheme: "light" };
 const ORDER = { amount: 240, items: ["lamp", "rug"] };
+const ORDERS_PER_MINUTE = [8, 7, 9, 11, 10, 6, 7];
 
 after(cleanUp);
 const browser = await launchBrowser();
@@ -22,8 +23,8 @@ const browser = await launchBrowser();
 const pageTest = (name, body) => test(name, () => withPage(browser, PROFILE, body));
 const orderIds = (first, count) => Array.from({ length: count }, (_, index) => `order-${first + index}`);
 
-async function takePicture(page, file) {
-  const picture = await page.screenshot();
+async function takePicture(page, file, options) {
+  const picture = await page.screenshot(options);
   if (process.env.UPDATE_GOLDENFILES === "1") fs.writeFileSync(path.join(PICTURES, file), picture);
 }
 
@@ -40,26 +41,29 @@ async function withDemo(body) {
   await demo.kill();
 }
 
-/** Moves the demo through 20 minutes with orders, to the beginning of an outage with more orders. */
+/** Fills the charts with orders, minute by minute, and stops in an outage. The carrier is down in every tenth minute. */
 async function playUntilOutage(hub) {
   const opened = Date.parse((await hub.instance("order-1")).createdAt);
+  // An outage begins at second 10, so the minutes count from second 15.
   const timeOf = (minute) => opened + minute * 60_000 + 15_000;
-  // At these times the carrier is down in every tenth minute.
-  const outage = 20;
+  const lastMinute = 20;
+  // Without the limit, the orders of a minute pay at the same time.
+  await hub.api("DELETE", "/limits/activity/charge_card");
 
-  // The clock only moves while the shop is idle, so the schedule and the demo's own customers must stay away. These orders
-  // take the ids of the next customers. The server refuses those that the demo has already used.
+  // The clock waits until the shop is idle, so the schedule and the demo's own customers must stay away. The orders for the
+  // outage therefore take the ids of the next customers. The server may refuse the first ids, if the demo was faster.
   await hub.api("POST", "/server-schedules/stock-report/pause");
-  const later = { name: "order", input: JSON.stringify(ORDER), scheduledStartAt: new Date(timeOf(outage) + 2000) };
+  const later = { name: "order", input: JSON.stringify(ORDER), scheduledStartAt: new Date(timeOf(lastMinute) + 2000) };
   await forEach(orderIds(21, 50), (id) => hub.server.request("PUT", `/hubs/demo/orchestrations/${id}`, later));
 
   let now = opened;
-  for (let minute = 1; minute <= outage; minute++) {
+  for (let minute = 1; minute <= lastMinute; minute++) {
     const advance = ["time", "advance", `${timeOf(minute) - now}ms`, `--endpoint=${hub.server.endpoint}`];
     await promisify(execFile)(DURAHUB, advance);
     now = timeOf(minute);
     if (minute % 10 === 0) continue;
-    await forEach(orderIds(1000 + 10 * minute, 3 + ((minute * minute) % 5)), async (id) => {
+    const count = ORDERS_PER_MINUTE[minute % ORDERS_PER_MINUTE.length];
+    await forEach(orderIds(1000 * minute, count), async (id) => {
       await hub.start(id, "order", ORDER);
       now = Math.max(now, Date.parse((await hub.untilStatus(id, "completed")).completedAt));
     });
@@ -68,6 +72,8 @@ async function playUntilOutage(hub) {
 
 pageTest("The overview shows an outage that fails no order.", (page) => withDemo(async (hub) => {
   await playUntilOutage(hub);
+  const retried = () => search(hub, "name:shipment retrying:yes");
+  await until("the server retries many shipments", async () => (await retried()).length >= 40);
   await page.goto(hub.url);
   await shows(page, "#demo", /^This is a demo/);
   await shows(page, "#attention", /book_carrier fails/);
@@ -75,7 +81,7 @@ pageTest("The overview shows an outage that fails no order.", (page) => withDemo
   await shows(page, "#failures", /InvalidAddress.* the address has no house number/);
   assert.doesNotMatch(await page.innerText("#failures"), /ConnectionError/);
   await shows(page, "#charts", /\d{3} ended/);
-  await takePicture(page, "overview.png");
+  await takePicture(page, "overview.png", { fullPage: true });
 }));
 
 pageTest("A failed order shows its steps and the button Repair.", (page) => withDemo(async (hub) => {
@@ -83,7 +89,7 @@ pageTest("A failed order shows its steps and the button Repair.", (page) => with
   await shows(page, "#headline", /^Failed .*InvalidAddress/);
   await shows(page, "#steps tbody", /reserve_item .*charge_card .*order-4:shipment.* print_label.*InvalidAddress/);
   await link(page.locator("#head"), "Repair…").waitFor();
-  await takePicture(page, "instance.png");
+  await takePicture(page, "instance.png", { fullPage: true });
 }));
 
 pageTest("A repair job begins with a dry run.", async (page) => {
