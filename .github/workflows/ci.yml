@@ -70,7 +70,7 @@ jobs:
       matrix:
         group: ${{ fromJSON(needs.groups.outputs.names) }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v5
         with:
