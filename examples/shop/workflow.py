@@ -77,7 +77,7 @@ class Order(DurableEntity):
 
 def handle_payment(ctx: OrchestrationContext, payment: Payment) -> Generator[Task[Any], Any, Any]:
     order = EntityInstanceId("order", payment.order)
-    # A payment can arrive before its order. These pauses add up to one day.
+    # A payment can arrive before its order. These waits add up to one day.
     for attempt in range(9):
         if (yield ctx.call_entity(order, "status")) != "new":
             break
@@ -94,12 +94,12 @@ def handle_payment(ctx: OrchestrationContext, payment: Payment) -> Generator[Tas
 
 
 def undo_payment(ctx: OrchestrationContext, end: dict[str, Any]) -> Generator[Task[Any], Any, Any]:
-    """Durahub starts this handler after the cancel of `handle_payment`."""
+    """Durahub starts this handler after the cancellation of `handle_payment`."""
     payment = Payment(end["input"]["id"], end["input"]["order"])
     order = EntityInstanceId("order", payment.order)
     statuses = {step["name"]: step["status"] for step in end["steps"]}
     if "ship" in statuses:
-        # The parcel may have left, so the cancel is too late.
+        # The parcel may have left, so the cancellation is too late.
         if statuses["ship"] != "completed":
             yield ctx.call_activity(ship, input=payment)
     elif (yield ctx.call_entity(order, "withdraw", payment.id)) == "refund":

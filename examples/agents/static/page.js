@@ -1,4 +1,4 @@
-// The page of one run of the tool loop.
+// The page of one instance of the tool loop.
 
 import { element, follow, pageId, send } from "../../common/static/client.js";
 
@@ -23,7 +23,7 @@ function render() {
   Object.assign(element("progress", HTMLElement), { hidden: !progress, textContent: progress?.text });
 }
 
-/** @param {string | 404 | null} value The number comes from the error for a run that has not started. */
+/** @param {string | 404 | null} value The number comes from the error for an instance that has not started. */
 function showStatus(value) {
   status = typeof value === "string" ? value.toLowerCase() : null;
   render();
