@@ -30,7 +30,7 @@ fn random_programs_agree_with_the_model() {
         "end",
         "fired timer",
     ];
-    run_cases("DURAHUB_CASE", CASES, &required.map(|kind| (kind, CASES / 4)), |seed| {
+    run_cases(CASES, &required.map(|kind| (kind, CASES / 4)), |seed| {
         let mut program = Program::new(seed);
         for _ in 0..STEPS {
             program.step();
