@@ -30,6 +30,7 @@ fn packages(tree: &mut Command) -> BTreeSet<String> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn tests_turn_on_no_further_feature_of_the_servers_dependencies() {
     let server = packages(&mut tree(&["--edges=normal,build"]));
     assert!(server.iter().any(|package| package.starts_with("tokio v")), "{server:?}");

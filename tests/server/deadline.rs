@@ -73,6 +73,7 @@ async fn send(
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn call_ends_with_deadline_exceeded_at_its_deadline() {
     let server = TestServer::start().await;
     server.client().start("waits", "Nobody", "").await;

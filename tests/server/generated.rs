@@ -177,7 +177,7 @@ fn command_line_reference_is_up_to_date() {
                     [Settings](reference/settings.md) lists those of `durahub serve`. A group of options that several commands share,\n\
                     such as those for the connection, appears only at the first one.\n".to_owned();
     let mut shown = std::collections::BTreeSet::new();
-    for (command, _) in crate::public_interface::help_texts("").iter().skip(1) {
+    for (command, _) in crate::public_interface::HELP_TEXTS.iter().skip(1) {
         if command == "serve" {
             continue;
         }

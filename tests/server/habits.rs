@@ -44,6 +44,7 @@ async fn start(client: &Client, name: &str, count: usize) -> Vec<String> {
 /// R3.44, R4.17, A12: several workers complete items without tokens and send actions in any order. No item is lost or
 /// confused with another.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn go_worker_completes_items_without_tokens() {
     let server = TestServer::start_with_args(&["--redelivery-grace", "1s"]).await;
     let client = server.client();
@@ -160,6 +161,7 @@ async fn go_worker_gets_child_ids_from_the_server() {
 /// R3.55: the server answers OK to repeated and late completions. After an error a Java worker would disconnect for 5
 /// s.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn java_worker_keeps_its_stream() {
     let server = TestServer::start().await;
     let client = server.client();
@@ -178,6 +180,7 @@ async fn java_worker_keeps_its_stream() {
 /// R1.43, R3.22: the worker handles one item at a time, and the first one is slow. The others wait in the worker and
 /// are completed later.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn java_worker_handles_one_item_at_a_time() {
     let server = TestServer::start_with_args(&["--orchestrator-lease", "1s"]).await;
     let client = server.client();
@@ -386,6 +389,7 @@ async fn history_of_ten_thousand_events_works_with_and_without_streaming() {
 
 /// R3.62, R3.63: the server sends an abandoned turn again after growing delays, and prefers another worker.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn dotnet_worker_abandons_rejected_versions() {
     let server = TestServer::start().await;
     let client = server.client();
@@ -520,6 +524,7 @@ async fn python_worker_abandons_its_queue_when_it_stops() {
 
 /// R3.60: a worker stops under load. The next worker also gets the items that the first one never received.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn python_worker_that_stops_under_load_loses_no_item() {
     let server = TestServer::start_with_args(&["--redelivery-grace", "1s"]).await;
     let client = server.client();

@@ -91,7 +91,7 @@ fn each_page_is_in_the_index_and_has_no_link_to_the_tests() {
 
 #[test]
 fn each_flag_belongs_to_its_command() {
-    let help_texts = crate::public_interface::help_texts("");
+    let help_texts = &*crate::public_interface::HELP_TEXTS;
     let (mut unknown, mut count) = (Vec::new(), 0);
     for (name, page) in pages() {
         let parts = page.split(['`', '\n', '#', '|', '&', ';']);

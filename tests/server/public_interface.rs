@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use harness::actions::{complete, schedule_task};
 use harness::wait::output;
@@ -23,8 +24,10 @@ fn durahub(line: &str) -> String {
     String::from_utf8(ended.stdout).unwrap()
 }
 
-/// Returns each command with its long help. The name of the top command is empty.
-pub(crate) fn help_texts(command: &str) -> Vec<(String, String)> {
+/// Each command with its long help. The name of the top command is empty.
+pub(crate) static HELP_TEXTS: LazyLock<Vec<(String, String)>> = LazyLock::new(|| help_texts(""));
+
+fn help_texts(command: &str) -> Vec<(String, String)> {
     let help = durahub(&format!("{command} --help"));
     let list = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     let list =
@@ -36,10 +39,12 @@ pub(crate) fn help_texts(command: &str) -> Vec<(String, String)> {
 }
 
 fn add_command_line(entries: &mut Entries) {
-    for (command, help) in help_texts("") {
+    for (command, help) in HELP_TEXTS.iter() {
         let command = format!("durahub {command}").trim().to_owned();
         entries.insert(format!("command {command}"));
-        for line in help.lines().filter(|line| !line.starts_with("       ")).map(str::trim) {
+        // A wrapped sentence can begin with a flag of another command. It has no indentation, or a deeper one.
+        let is_option = |line: &&str| line.starts_with("  ") && !line.starts_with("       ");
+        for line in help.lines().filter(is_option).map(str::trim) {
             let words = line.split([' ', ',', '[', '=']).filter(|word| !word.is_empty());
             let flags = words.take_while(|word| word.starts_with('-'));
             entries.extend(flags.map(|flag| format!("flag {command} {flag}")));

@@ -98,6 +98,7 @@ fn long_error_keeps_its_problem_and_its_remedy() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn rest_error_has_a_reason() {
     let server = start_server().await;
     for (route, body, status, reason) in [
@@ -122,6 +123,7 @@ async fn rest_error_has_a_reason() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn command_with_json_output_prints_the_reason() {
     let server = start_server().await;
     for (words, code, reason) in [

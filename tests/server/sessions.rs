@@ -108,6 +108,7 @@ async fn a_held_turn_and_dropped_actions_leave_no_session() {
 
 /// Both copies get an OK, and would give histories of the same length.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn only_the_committed_copy_of_a_turn_can_leave_a_session() {
     let (mut order, late) = Order::after_first_step(&["--orchestrator-lease", "2s"]).await;
     let copy = order.turn_with_history().await;

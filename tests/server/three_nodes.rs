@@ -33,6 +33,7 @@ async fn expect_greetings(client: &Client, ids: &[String]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn acknowledged_starts_complete_after_the_loss_of_a_leader() {
     let mut cluster = Cluster::start().await;
     let ids: Vec<_> = (0..20).map(|number| format!("order-{number}")).collect();

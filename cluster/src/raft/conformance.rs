@@ -80,11 +80,13 @@ impl StoreBuilder<TypeConfig, LogStorage, ReplicatedState, tempfile::TempDir> fo
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn openraft_suite_on_memory() {
     Suite::test_all(Builder { on_disk: false }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn openraft_suite_on_disk() {
     Suite::test_all(Builder { on_disk: true }).await.unwrap();
 }

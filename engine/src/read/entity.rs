@@ -254,6 +254,7 @@ mod tests {
 
     /// The cost of a command or a batch does not depend on the length of the queue.
     #[test]
+    #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
     fn a_long_queue_costs_no_more_than_a_short_one() {
         let mut rows: BTreeMap<Vec<u8>, Bytes> = BTreeMap::new();
         let at = InstanceKey::new(1, "@a@1");

@@ -50,6 +50,7 @@ fn change_instances(partition: &mut CountingPartition, rng: &mut fastrand::Rng) 
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn counts_are_exact_although_instances_change_during_the_first_scan() {
     let (mut partition, mut rng) = (CountingPartition::default(), fastrand::Rng::with_seed(1));
     change_instances(&mut partition, &mut rng);
@@ -83,6 +84,7 @@ fn counts_are_exact_although_instances_change_during_the_first_scan() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_page_reads_about_as_many_rows_with_100_000_instances_as_with_1_000() {
     let mut partition = CountingPartition::default();
     count_some(&mut partition);

@@ -43,12 +43,13 @@ impl Counts {
     }
 }
 
-/// Runs `case` once for each seed in `0..cases`, or for those of `TEST_SEEDS`. Without the feature `slow-tests`, a tenth of the
-/// cases run.
+/// Runs `case` once for each seed in `0..cases`, or for those of `TEST_SEEDS`. Without the feature `slow-tests`, only one case
+/// in forty runs.
 ///
 /// `required` checks coverage if all cases run. For each `(kind, n)`, they must count `kind` more than `n` times together.
 pub(crate) fn run_cases(cases: u64, required: &[(&str, u64)], case: fn(u64) -> Counts) {
-    let seeds = test_seeds::or(0..if cfg!(feature = "slow-tests") { cases } else { cases / 10 });
+    let seeds =
+        test_seeds::or(0..if cfg!(feature = "slow-tests") { cases } else { cases.div_ceil(40) });
     let mut total = Counts::default();
     for seed in seeds.clone() {
         match catch_unwind(|| case(seed)) {

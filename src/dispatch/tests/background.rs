@@ -180,6 +180,7 @@ async fn a_termination_takes_effect_even_if_the_worker_returns_no_action() {
 
 /// R2.54a: the only worker has a turn of the instance and does not answer. The termination takes effect nevertheless.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_termination_does_not_need_a_free_worker() {
     let (node, dispatch, _leading) = start_dispatch().await;
     run(&dispatch, Vec::new()).await;

@@ -182,6 +182,7 @@ async fn a_follower_rejects_completions_and_abandoned_items() {
 
 /// A worker is connected to one node, and the leader is on the other one. Each node can describe both.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_node_can_describe_the_workers_and_work_of_all_nodes() {
     let (leader, other) = start_two_nodes().await;
     start(&leader.dispatch).await;
@@ -216,6 +217,7 @@ async fn each_node_can_describe_the_workers_and_work_of_all_nodes() {
 
 /// The old leader still has the lease in its queue, but it must not commit the completion.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_old_leader_cannot_commit_a_completion() {
     let (mut leader, other) = start_two_nodes().await;
     start(&leader.dispatch).await;
@@ -304,6 +306,7 @@ async fn an_item_abandoned_at_the_old_leader_returns_to_the_next_leader() {
 /// Two transfers of a partition to the same node can run at the same time. The slower one finds no leases, because the
 /// old leader no longer leads. It must not replace the leases that the faster one has sent.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_late_leader_transfer_does_not_replace_the_leases() {
     let (leader, other) = start_two_nodes().await;
     start(&leader.dispatch).await;
@@ -335,6 +338,7 @@ async fn a_late_leader_transfer_does_not_replace_the_leases() {
 /// A request follows the leader hint in a `NotLeader` error, even to a node that has already refused the request.
 /// Without a hint, the request is repeated at the known leader.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_request_follows_the_named_leader() {
     let (leader, other) = start_two_nodes().await;
     for (names_leader, second) in [(true, other.number), (false, leader.number)] {

@@ -97,6 +97,7 @@ async fn audit_log_records_changes_and_denied_calls_without_payloads() {
 
 /// No client asks for retention, so the audit log names the node as the caller.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn audit_log_counts_instances_removed_by_retention() {
     let secured =
         SecuredServer::start(&["--retention-completed=1s", "--retention-failed=1s"]).await;

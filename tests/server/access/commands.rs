@@ -5,6 +5,7 @@ use harness::TestServer;
 use harness::wait::output;
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn commands_send_credentials_and_report_missing_roles() {
     let secured = SecuredServer::start(&[]).await;
     let token = |name: &str| secured.token(name).to_owned();

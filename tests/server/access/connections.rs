@@ -187,7 +187,10 @@ async fn silent_connections_are_closed() {
 }
 
 #[tokio::test]
-#[cfg_attr(target_os = "macos", ignore = "needs the address 127.0.0.2")]
+#[cfg_attr(
+    any(target_os = "macos", not(feature = "slow-tests")),
+    ignore = "slow, and needs the address 127.0.0.2"
+)]
 async fn connection_limit_can_be_reloaded() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("durahub.toml");

@@ -36,6 +36,7 @@ async fn read(server: &TestServer, signer: &Signer, claims: Value) -> Result<(),
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_issuer_has_its_own_keys_and_grants() {
     let (people, kubernetes, folder) =
         (Signer::new("one"), Signer::new("one"), tempfile::tempdir().unwrap());

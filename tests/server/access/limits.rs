@@ -25,6 +25,7 @@ pub(crate) async fn with_file(text: &str) -> (TestServer, tempfile::TempDir) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn rate_limit_sends_a_retry_hint_and_can_be_reloaded() {
     let text = "task_hubs = ['a', 'b']\n[limits]\nhub_calls_per_second = 5\n";
     let (server, folder) = with_file(text).await;
@@ -72,6 +73,7 @@ async fn rate_limit_sends_a_retry_hint_and_can_be_reloaded() {
 
 /// Changed limits and retention times apply to existing instances, without a restart.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn instance_limits_and_retention_can_be_reloaded() {
     let (server, folder) = with_file("[limits]\nmax_payload_bytes = '1KiB'\n").await;
     let client = server.client();
@@ -244,6 +246,7 @@ async fn flood_of_invalid_streams_ends_only_its_connection() {
 /// the work items that the server has read into memory, because the memory of the process also depends on the load of
 /// the disk.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unread_worker_stream_uses_little_memory() {
     const STARTS: usize = 1500;
     let server = TestServer::start_with_args(&["--cache-mb=16"]).await;
@@ -305,7 +308,10 @@ async fn empty_node_stays_well_below_the_smallest_memory_budget() {
 
 /// A node above its memory budget refuses new work. Running instances continue.
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[cfg_attr(
+    any(not(target_os = "linux"), not(feature = "slow-tests")),
+    ignore = "slow, and needs /proc"
+)]
 async fn node_above_its_memory_budget_refuses_only_new_work() {
     let text = "cache_mb = 1024\n";
     let (server, folder) = with_file(text).await;

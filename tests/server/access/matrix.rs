@@ -185,6 +185,7 @@ struct Caller {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_role_may_make_exactly_its_calls_with_any_credentials() {
     let secured = SecuredServer::start(&[]).await;
     let plain = secured.channel(None);

@@ -72,6 +72,7 @@ async fn until(client: &Client, wanted: Code) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn key_file_is_reloaded_while_a_stream_is_open() {
     let secured = SecuredServer::start(&[]).await;
     let over = Client::over(secured.channel(None)).in_hub("a");
@@ -141,6 +142,7 @@ impl Issuer {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn key_set_is_fetched_again_for_an_unknown_key() {
     let (old, next) = (Signer::new("one"), Signer::new("two"));
     let issuer = Issuer::start(key_set(&[&old])).await;
@@ -175,6 +177,7 @@ async fn key_set_is_fetched_again_for_an_unknown_key() {
 /// Calls with tokens of unknown keys wait while the server fetches the key set. Their number is limited, because the
 /// callers are not authenticated.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unauthenticated_calls_that_wait_for_keys_are_limited() {
     let issuer = Issuer::start(key_set(&[&Signer::new("one")])).await;
     let server = TestServer::start_with_args(&[
@@ -206,6 +209,7 @@ async fn unauthenticated_calls_that_wait_for_keys_are_limited() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn tokens_and_grants_change_while_a_stream_is_open() {
     let secured = SecuredServer::start(&[]).await;
     let mut stream = Stream::open(&secured.client("worker"), secured.client("contributor")).await;
@@ -234,6 +238,7 @@ async fn is_certificate_trusted(secured: &SecuredServer) -> bool {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn certificates_are_replaced_without_a_dropped_stream() {
     let mut secured = SecuredServer::start(&[]).await;
     let contributor = secured.client("contributor");
@@ -273,6 +278,7 @@ async fn certificates_are_replaced_without_a_dropped_stream() {
 
 /// The log and the metrics show that a certificate expires soon, until the file is replaced.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn certificate_that_expires_soon_is_reported() {
     const DAY: Duration = Duration::from_secs(24 * 3600);
     let folder = tempfile::tempdir().unwrap();
@@ -341,7 +347,7 @@ impl Pipe {
 
 /// The issuer withdraws a key while the server reloads its files. The reload must not restore the key.
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs Unix signals")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs Unix signals")]
 async fn reload_does_not_restore_a_withdrawn_key() {
     const GRANTS: &str = "grants = ['claim.role:worker=contributor@default']\n";
     let (old, next) = (Signer::new("one"), Signer::new("two"));
@@ -381,6 +387,7 @@ async fn reload_does_not_restore_a_withdrawn_key() {
 /// The server reads an invalid file again even if size and time of the file stay the same, because the file may have
 /// been incomplete.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn invalid_file_is_read_again() {
     let secured = SecuredServer::start(&[]).await;
     let path = secured.path("tokens.toml");

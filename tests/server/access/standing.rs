@@ -80,6 +80,7 @@ async fn begin_activity(client: &Client, worker: &mut Worker) -> wire::ActivityR
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity() {
     let tokens = TwoTokens::start(&[]).await;
     let TwoTokens { secured, short, long_token, .. } = &tokens;
@@ -109,6 +110,7 @@ async fn stream_with_an_expired_token_gets_no_work_and_ends_after_its_activity()
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn completion_with_a_fresh_token_renews_the_stream() {
     let tokens = TwoTokens::start(&[]).await;
     let TwoTokens { short, long, .. } = &tokens;
@@ -123,6 +125,7 @@ async fn completion_with_a_fresh_token_renews_the_stream() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token() {
     let args =
         ["--ephemeral", "--live-worker-grace=0s", "--redelivery-grace=2m", "--overdue-after=1h"];
@@ -144,7 +147,7 @@ async fn worker_with_an_id_keeps_its_activity_when_it_connects_with_a_new_token(
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs Unix signals")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs Unix signals")]
 async fn withdrawn_token_or_role_ends_only_its_own_streams() {
     let secured = SecuredServer::start(&[]).await;
     let contributor = secured.client("contributor");
@@ -203,6 +206,7 @@ async fn withdrawn_token_or_role_ends_only_its_own_streams() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn quiet_javascript_worker_gets_only_probes_until_it_answers_with_a_fresh_token() {
     let tokens = TwoTokens::start(&["--live-worker-grace=0s"]).await;
     let TwoTokens { short, long, .. } = &tokens;
@@ -220,6 +224,7 @@ async fn quiet_javascript_worker_gets_only_probes_until_it_answers_with_a_fresh_
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn javascript_worker_without_a_fresh_token_loses_its_stream() {
     let tokens = TwoTokens::start(&["--live-worker-grace=0s"]).await;
     let TwoTokens { short, long, .. } = &tokens;

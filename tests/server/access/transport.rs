@@ -153,6 +153,7 @@ fn unique_name(args: &[String]) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn nodes_need_certificates_with_their_names() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
@@ -236,6 +237,7 @@ async fn nodes_need_certificates_with_their_names() {
 /// If all nodes use one certificate name (`peer_tls.name`), their addresses do not matter. Certificates with other
 /// names are refused.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_nodes_may_share_one_certificate_name() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -144,6 +144,7 @@ async fn unread_histories_use_little_memory() {
 
 /// A node can stop while a client does not read its answers.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn node_stops_while_a_client_does_not_read() {
     let mut server = server_with_a_large_instance().await;
     let mut sender = raw(&server).await;
@@ -159,6 +160,7 @@ async fn node_stops_while_a_client_does_not_read() {
 
 /// Calls that wait for instances hold no permits for unread answers. A connection may have many such calls.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn waiting_calls_hold_no_permits() {
     let server = server_with_a_large_instance().await;
     let client = server.client();

@@ -26,6 +26,7 @@ pub(super) fn names(folder: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn damaged_or_partial_backup_is_refused_and_leaves_no_data() {
     let server = TestServer::start_with_args(&["--partitions=1"]).await;
     let folder = tempfile::tempdir().unwrap();
@@ -69,6 +70,7 @@ async fn damaged_or_partial_backup_is_refused_and_leaves_no_data() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn first_start_restores_the_newest_complete_backup() {
     let server = TestServer::start().await;
     let location = tempfile::tempdir().unwrap();
@@ -97,6 +99,7 @@ async fn first_start_restores_the_newest_complete_backup() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn retention_deletes_only_old_scheduled_backups_of_its_own_cluster() {
     let location = tempfile::tempdir().unwrap();
     let to = location.path().join("backups");

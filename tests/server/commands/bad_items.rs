@@ -31,6 +31,7 @@ async fn restart(server: &TestServer, worker: &mut Worker) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn activity_that_ends_its_worker_is_named_and_fails_alone() {
     let server =
         TestServer::start_with_args(&["--redelivery-grace=100ms", "--max-deliveries=2"]).await;
@@ -81,6 +82,7 @@ async fn limit_of_one_delivery_fails_all_activities_of_a_lost_worker() {
 
 /// R3.77
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn silent_worker_gets_work_again_after_it_has_answered_a_probe() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut silent) = server.client_and_worker().await;
@@ -111,6 +113,7 @@ async fn silent_worker_gets_work_again_after_it_has_answered_a_probe() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn worker_gets_three_copies_and_then_the_activity_waits_or_fails() {
     let check = async |limit: &str, sets_timeout: bool| {
         let server =
@@ -143,6 +146,7 @@ async fn worker_gets_three_copies_and_then_the_activity_waits_or_fails() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn timed_out_run_keeps_its_permit_and_its_late_result_does_not_count() {
     let server = TestServer::start_with_args(&["--activity-lease=1s"]).await;
     line(&server, "hub limit default --activity ship --timeout 2s --concurrent 1 --grace 1h")
@@ -169,6 +173,7 @@ async fn timed_out_run_keeps_its_permit_and_its_late_result_does_not_count() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn skipped_time_does_not_count_for_a_timeout_and_a_rewind_gives_new_time() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     line(&server, "hub limit default --activity * --timeout 1s").await.code(0);
@@ -218,6 +223,7 @@ async fn timeouts_and_batches_are_checked_and_listed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn result_of_the_first_copy_ends_an_activity_whose_last_copy_still_runs() {
     for does_last_copy_answer in [true, false] {
         let server = TestServer::start_with_args(&["--ephemeral", "--activity-lease=10m"]).await;

@@ -16,6 +16,7 @@ fn endpoint(server: &TestServer) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn report_counts_instances_turns_and_activities() {
     let server = TestServer::start().await;
     let endpoint = endpoint(&server);
@@ -74,6 +75,7 @@ async fn benchmark_works_beside_the_worker_of_an_application_and_leaves_nothing(
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_workloads_complete() {
     let server = TestServer::start().await;
     let endpoint = endpoint(&server);
@@ -149,6 +151,7 @@ async fn error_names_the_unreachable_server() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn kept_orders_are_found_by_name_tag_and_custom_status() {
     let server = TestServer::start().await;
     let endpoint = endpoint(&server);

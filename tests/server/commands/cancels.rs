@@ -55,6 +55,7 @@ fn steps(input: &Value) -> Value {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_cancel_waits_for_the_running_activity_but_not_for_a_paused_one() {
     let server = with_handlers(&[]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -125,6 +126,7 @@ async fn a_restarted_server_sends_nothing_again_and_takes_no_step_as_unsent() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_attempt_that_was_lost_with_its_worker_is_unknown() {
     let server = with_handlers(&[]).await;
     let (_, mut worker) = server.client_and_worker().await;
@@ -208,6 +210,7 @@ async fn a_cancel_warns_of_a_missing_handler_and_of_locks() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_job_cancels_children_through_their_parents_and_skips_handlers() {
     let server = with_handlers(&[]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -235,6 +238,7 @@ async fn a_job_cancels_children_through_their_parents_and_skips_handlers() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn skipped_time_reaches_a_deadline_and_a_resume_warns_of_it() {
     let server = with_handlers(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -37,6 +37,7 @@ async fn fail_next(worker: &mut Worker, details: wire::TaskFailureDetails) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_list_tells_cancels_deadlines_and_terminations_apart() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -137,6 +138,7 @@ async fn an_instance_names_its_retry_after_a_parallel_step_has_succeeded() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_custom_status_is_found_as_people_copy_or_type_it() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -179,6 +181,7 @@ async fn a_custom_status_is_found_as_people_copy_or_type_it() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_first_overview_reads_only_the_newest_failures() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -73,6 +73,7 @@ fn folders(location: &Path, part: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path();
@@ -109,6 +110,7 @@ async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
     let folder = tempfile::tempdir().unwrap();
     let server = start(folder.path(), &[]).await;
@@ -131,6 +133,7 @@ async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs() {
     let folder = tempfile::tempdir().unwrap();
     let location = &folder.path().join("backups");
@@ -162,6 +165,7 @@ async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs(
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path();
@@ -212,6 +216,7 @@ async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn running_node_replaces_a_deleted_base() {
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path();
@@ -236,6 +241,7 @@ fn with_other_state_hash(file: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn copy_of_an_older_folder_begins_another_chain_and_a_restore_asks() {
     let folder = tempfile::tempdir().unwrap();
     let (location, copy) = (&folder.path().join("backups"), folder.path().join("copy"));
@@ -273,6 +279,7 @@ async fn copy_of_an_older_folder_begins_another_chain_and_a_restore_asks() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn retention_deletes_the_files_that_no_kept_backup_needs() {
     let folder = tempfile::tempdir().unwrap();
     let location = folder.path();

@@ -25,6 +25,7 @@ pub(super) fn new_key(folder: &Path, name: &str) -> (PathBuf, String) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_backup_of_the_node_is_encrypted_and_only_a_restore_needs_a_secret_key() {
     let folder = tempfile::tempdir().unwrap();
     let [(_, first), (key, second), (wrong_key, wrong)] =

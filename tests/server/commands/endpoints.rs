@@ -6,6 +6,7 @@ use harness::server::ServerOptions;
 use harness::wait::until;
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn printed_connection_string_works_for_all_commands() {
     let task_hubs = vec!["orders".to_owned(), "default".to_owned()];
     let server = TestServer::start_with(ServerOptions { task_hubs, ..Default::default() }).await;

@@ -102,6 +102,7 @@ async fn an_event_with_a_key_counts_once_at_both_ports_and_after_a_restore_into_
 
 /// R10.9
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn at_the_limit_a_new_key_is_refused_until_an_old_one_has_expired() {
     let server =
         TestServer::start_with_args(&["--partitions", "1", "--max-idempotency-keys", "2"]).await;

@@ -104,6 +104,7 @@ fn groups(report: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_the_rest() {
     let (server, bank, _worker) = after_an_outage(true).await;
     let preview = line(&server, "instance repair run --start-over --dry-run").await;
@@ -172,6 +173,7 @@ async fn a_request_makes_one_pass_and_a_form_repeats_itself_while_handlers_run()
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_job_repairs_the_matching_children_and_their_parent_once() {
     let (server, bank, _worker) = after_an_outage(false).await;
     line(&server, "job create rewind id:s1 --start-over --dry-run").await.code(2).says("repair");

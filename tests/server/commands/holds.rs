@@ -197,6 +197,7 @@ async fn a_job_refuses_a_number_and_a_reset_needs_exactly_one_place() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_child_continues_at_once_under_a_limit_and_the_preview_names_what_stays_behind() {
     let server = TestServer::start().await;
     line(&server, "hub limit default --orchestration Other --concurrent 1").await.code(0);

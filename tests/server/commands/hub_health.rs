@@ -27,6 +27,7 @@ async fn until_figures(server: &TestServer, expected: Value) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_run_counts_once_whatever_ends_it() {
     let mut server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

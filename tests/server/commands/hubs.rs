@@ -13,6 +13,7 @@ fn names(ran: &CommandOutput) -> Vec<String> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn hubs_are_created_listed_and_deleted() {
     let server = TestServer::start().await;
     let created = run(&server, &["hub", "create", "orders"]).await.code(0).out;

@@ -36,7 +36,7 @@ async fn wait_for_states(server: &TestServer, ids: &[&str]) {
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs a Unix terminal")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn the_most_specific_rule_deletes_a_state_after_its_last_operation() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (_, mut worker) = server.client_and_worker().await;
@@ -72,6 +72,7 @@ async fn the_most_specific_rule_deletes_a_state_after_its_last_operation() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_lock_and_a_waiting_or_delayed_operation_keep_a_state() {
     let server = TestServer::start_with_args(&["--partitions=1"]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -90,6 +91,7 @@ async fn a_lock_and_a_waiting_or_delayed_operation_keep_a_state() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn expiry_waits_for_a_freeze_and_continues_after_a_restore_into_other_partitions() {
     let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let (_, mut worker) = server.client_and_worker().await;

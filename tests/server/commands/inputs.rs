@@ -72,7 +72,7 @@ async fn a_misspelt_task_hub_never_selects_the_default_one() {
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs a Unix terminal")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn a_person_at_a_terminal_is_asked_before_a_deletion() {
     let server = TestServer::start().await;
     let (client, _worker) = (server.client(), greeter(&server));

@@ -163,6 +163,7 @@ async fn a_cancelled_instance_links_to_its_handler_and_offers_repair_while_the_u
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_time_in_which_children_run_is_not_idle() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -116,6 +116,7 @@ async fn start_accepts_all_options_of_the_protocol() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn exit_code_shows_how_an_instance_ended() {
     let server = TestServer::start().await;
     let worker = greeter(&server);
@@ -210,6 +211,7 @@ async fn a_command_that_changes_nothing_has_its_own_exit_code() {
 
 /// The commands `start --watch` and `wait` run while the server is killed and started again.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn waiting_commands_survive_a_restart_of_the_server() {
     let mut server = TestServer::start().await;
     let start = ["instance", "start", "Await", "--id", "w", "--watch"];
@@ -266,6 +268,7 @@ async fn a_watch_shows_every_change_until_the_end() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn lists_have_filters_and_limits() {
     let server = TestServer::start().await;
     let names = |json: Value| -> Vec<String> {
@@ -335,6 +338,7 @@ async fn list_by_parent_contains_only_its_children() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn purge_removes_only_the_selected_instances() {
     let server = TestServer::start().await;
     let worker = greeter(&server);
@@ -381,6 +385,7 @@ async fn watched_list_and_followed_history_show_later_changes() {
 
 /// R10.3
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn commands_read_an_instance_that_is_larger_than_a_work_item() {
     let server = TestServer::start_with_args(&["--max-payload-bytes=8MiB"]).await;
     let input = "x".repeat(5 << 20);

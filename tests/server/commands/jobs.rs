@@ -39,7 +39,7 @@ async fn failed_orders(server: &TestServer) -> (Running, Arc<AtomicBool>) {
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs a Unix terminal")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn three_commands_find_the_failed_orders_repair_them_and_show_the_result() {
     let server = TestServer::start().await;
     let (_worker, is_repaired) = failed_orders(&server).await;
@@ -75,7 +75,7 @@ async fn three_commands_find_the_failed_orders_repair_them_and_show_the_result()
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs a Unix terminal")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn a_job_needs_a_filter_and_a_confirmation_and_can_be_paused_and_stopped() {
     let server = TestServer::start().await;
     let _worker = failed_orders(&server).await;
@@ -118,6 +118,7 @@ async fn a_job_needs_a_filter_and_a_confirmation_and_can_be_paused_and_stopped()
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn ordinary_filters_match_and_an_empty_list_names_a_near_match() {
     let server = TestServer::start().await;
     let _worker = failed_orders(&server).await;

@@ -93,6 +93,7 @@ async fn with_two_keys(lifetime: &str) -> TestServer {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_key_stays_four_days_and_makes_room_after_one_unless_its_time_is_set() {
     for (lifetime, status_after_a_day) in [("auto", 204), ("4d", 429)] {
         let server = with_two_keys(lifetime).await;

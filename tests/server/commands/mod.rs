@@ -235,6 +235,7 @@ async fn completion_scripts_contain_all_commands() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn exit_code_identifies_the_kind_of_failure() {
     let server = TestServer::start().await;
     run(&server, &["instance", "get", "nobody"]).await.code(3);

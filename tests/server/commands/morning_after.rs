@@ -74,6 +74,7 @@ async fn skipped_runs_show_until_a_run_has_started_and_a_day_has_passed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_new_leader_keeps_the_warning_and_a_pause_ends_it() {
     let mut server = TestServer::start().await;
     line(&server, "schedule create payouts --every 1h --start Await").await.code(0);

@@ -14,6 +14,7 @@ use super::backups::{back_up, text};
 use super::{command, greeter, line, request, rest, run};
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn frozen_task_hub_finishes_running_activities_and_starts_nothing_until_its_freeze_ends() {
     let mut server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -61,6 +62,7 @@ async fn frozen_task_hub_finishes_running_activities_and_starts_nothing_until_it
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_partitions() {
     let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let (client, worker) = (server.client(), greeter(&server));
@@ -131,6 +133,7 @@ async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_pa
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn options_select_task_hubs_and_partitions_and_change_the_cluster_id() {
     let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
     line(&server, "hub create orders").await.code(0);
@@ -200,6 +203,7 @@ async fn options_select_task_hubs_and_partitions_and_change_the_cluster_id() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn interrupted_restore_leaves_no_folder_that_starts_and_can_be_repeated() {
     let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let input: String = std::iter::repeat_with(fastrand::alphanumeric).take(500_000).collect();

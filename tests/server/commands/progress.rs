@@ -47,6 +47,7 @@ async fn start_server() -> TestServer {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_read_follows_the_status_the_custom_status_and_the_execution() {
     let server = start_server().await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -92,6 +93,7 @@ async fn a_read_follows_the_state_of_an_entity() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_stop_and_the_end_of_the_time_give_304_and_a_tag_outlives_a_restart() {
     let mut server = start_server().await;
     server.client().start("a", "Order", "").await;

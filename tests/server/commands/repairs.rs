@@ -229,6 +229,7 @@ async fn expect_recursive_removal(server: &TestServer) {
 
 /// R2.51, R2.89
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn recursive_termination_and_purge_reach_the_children_of_earlier_generations() {
     let server = TestServer::start().await;
     leave_children(&server).await;
@@ -240,6 +241,7 @@ async fn recursive_termination_and_purge_reach_the_children_of_earlier_generatio
 const OLD_CHILDREN: &str = "tests/server/data_folder/formats/children-4f2e7ca.tar.gz";
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn recursive_termination_reaches_the_children_in_a_folder_of_format_3() {
     let mut server = TestServer::prepare(Default::default());
     server.unpack(OLD_CHILDREN);

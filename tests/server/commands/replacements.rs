@@ -35,6 +35,7 @@ async fn waiting_starts() -> (TestServer, Vec<Sent>) {
 
 /// R2.18
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_accepted_termination_reaches_the_child_and_the_handler() {
     let server = TestServer::start().await;
     line(&server, "hub handler default --orchestration order --on-failure undo").await.code(0);

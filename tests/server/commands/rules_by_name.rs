@@ -35,6 +35,7 @@ async fn never_exempts_a_name_from_a_deadline_but_off_does_not() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn never_exempts_a_name_from_a_timeout() {
     let server = TestServer::start().await;
     let client = server.client();

@@ -120,6 +120,7 @@ async fn the_completion_of_a_step_warns_of_the_parent_before_it_rewinds_the_chil
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_reset_gives_an_expired_timer_its_time_again_and_keeps_the_clock() {
     for (timer_id, ship_id) in [(1, 2), (2, 1)] {
         let server = TestServer::start_with_args(&["--ephemeral"]).await;

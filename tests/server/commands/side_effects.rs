@@ -164,6 +164,7 @@ async fn a_recursive_termination_of_an_ended_parent_reaches_its_children() {
 
 /// R10.8
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_preview_names_the_options_that_a_rewind_needs() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -7,7 +7,7 @@ use harness::TestServer;
 use serde_json::Value;
 
 use super::{command, finish, greeter, line, request, rest};
-use crate::public_interface::help_texts;
+use crate::public_interface::HELP_TEXTS;
 
 /// Each row is one operation: its command with a necessary flag, its operations in the REST API, and its page below
 /// `/hubs/default`. A cell that begins with `-` says why the surface lacks the operation.
@@ -104,6 +104,7 @@ time advance                 | - only for tests                   | - the same
 ";
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_operation_is_on_every_surface_or_has_a_reason() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -119,7 +120,10 @@ async fn every_operation_is_on_every_surface_or_has_a_reason() {
         line(&server, setup).await.code(0);
     }
     let groups = ["hub", "instance", "job", "entity", "schedule", "worker", "cluster", "time"];
-    let helps: Vec<_> = groups.iter().flat_map(|group| help_texts(group).split_off(1)).collect();
+    let is_in_group =
+        |command: &str| command.split_once(' ').is_some_and(|(group, _)| groups.contains(&group));
+    let helps: Vec<_> =
+        HELP_TEXTS.iter().filter(|(command, _)| is_in_group(command)).cloned().collect();
     let (mut commands, mut operations) = (BTreeSet::new(), BTreeSet::new());
     for row in OPERATIONS.trim().lines() {
         let cells = row.split('|').map(|cell| Some(cell.trim()).filter(|it| !it.starts_with('-')));
@@ -150,6 +154,7 @@ async fn every_operation_is_on_every_surface_or_has_a_reason() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_surfaces_give_the_same_reason_why_nothing_has_changed() {
     let server = TestServer::start().await;
     let (client, _worker) = (server.client(), greeter(&server));
@@ -196,6 +201,7 @@ async fn all_surfaces_give_the_same_reason_why_nothing_has_changed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_provisioning_script_can_run_twice_but_a_different_state_is_still_an_error() {
     let server = TestServer::start().await;
     let idempotent = async |line: &str| {

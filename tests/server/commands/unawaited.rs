@@ -15,6 +15,7 @@ async fn leave_mail(server: &TestServer, worker: &mut Worker, id: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_new_task_hub_runs_them_and_each_drop_is_counted_and_shown() {
     let mut server = TestServer::start().await;
     let (_, mut worker) = server.client_and_worker().await;
@@ -45,6 +46,7 @@ async fn a_new_task_hub_runs_them_and_each_drop_is_counted_and_shown() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn after_each_kind_of_end_an_operator_sees_and_controls_them() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -73,6 +75,7 @@ async fn after_each_kind_of_end_an_operator_sees_and_controls_them() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_recursive_termination_and_a_job_for_ended_instances_drop_them() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -46,6 +46,7 @@ async fn fail_and_refund(server: &TestServer, worker: &mut Worker, id: &str) -> 
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_instance_is_being_undone_until_its_handler_is_terminated() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -166,6 +167,7 @@ async fn after_another_handler_a_rewind_asks_only_at_a_terminal() {
 
 /// R10.15.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn previews_name_the_handler_and_a_termination_can_start_none() {
     let server = with_rule("").await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -215,6 +217,7 @@ async fn a_mark_stays_with_its_handler() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_wrong_name_gets_a_warning_and_its_failure_stays_on_the_overview() {
     let server = with_rule("").await;
     let (client, mut worker) = server.client_and_worker().await;

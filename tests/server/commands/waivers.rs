@@ -45,6 +45,7 @@ async fn dry_run(server: &TestServer, words: &str) -> Value {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn no_repair_repeats_an_order_before_the_waiver_and_none_its_handler_afterwards() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -265,6 +266,7 @@ async fn the_children_of_an_order_and_of_its_handler_follow_the_undoing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_job_terminates_an_undoing_only_if_its_filter_asks_for_it() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;

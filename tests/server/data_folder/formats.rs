@@ -421,46 +421,55 @@ async fn finish_instances(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_1_opens_whole() {
     assert_opens_whole("format-1-602975e").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_2_opens_whole() {
     assert_opens_whole("format-2-a5bfab0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_3_opens_whole() {
     assert_opens_whole("format-3-4f2e7ca").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_4_opens_whole() {
     assert_opens_whole("format-4-ca02052").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_5aba2fea_opens_whole() {
     assert_opens_whole("format-4-5aba2fea").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_5_opens_whole() {
     assert_opens_whole("format-5-242eb065").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_6_opens_whole() {
     assert_opens_whole("format-6-288e626b").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_of_format_7_opens_whole() {
     assert_opens_whole("format-7-b829a50e").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_with_cold_rows_opens_whole() {
     for name in ["format-8-cold", "format-8-b829a50e-cold"] {
         let server = assert_opens_whole(name).await;
@@ -469,42 +478,50 @@ async fn folder_with_cold_rows_opens_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_4f2e7ca_is_restored_whole() {
     assert_opens_whole("backup-4f2e7ca").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_ca02052_is_restored_whole() {
     assert_opens_whole("backup-ca02052").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_5aba2fea_is_restored_whole() {
     assert_opens_whole("backup-5aba2fea").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_242eb065_is_restored_whole() {
     assert_opens_whole("backup-242eb065").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_288e626b_is_restored_whole() {
     assert_opens_whole("backup-288e626b").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn continuous_backup_of_288e626b_is_restored_whole() {
     let server = assert_opens_whole("continuous-288e626b").await;
     assert_has_operator_results(&server).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn backup_of_b829a50e_is_restored_whole() {
     assert_opens_whole("backup-b829a50e").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn continuous_backup_of_b829a50e_is_restored_whole() {
     let server = assert_opens_whole("continuous-b829a50e").await;
     assert_has_operator_results(&server).await;

@@ -31,6 +31,7 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_without_its_database_is_refused_and_not_changed() {
     let mut server = TestServer::start().await;
     server.client().start("kept", "Greet", "").await;
@@ -119,12 +120,14 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
 
 /// sled opens a shortened file without an error. The node would then run finished work again.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn single_node_with_a_damaged_database_does_not_start() {
     // These inputs make the node purge its log. Otherwise the log could restore the lost rows.
     assert_shortened_file_is_refused("sled/shard-1.1/db", 400_000).await;
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn single_node_with_a_damaged_log_does_not_start() {
     assert_shortened_file_is_refused(SEGMENT, 1000).await;
 }

@@ -58,6 +58,7 @@ async fn large_result_does_not_fail_its_batch_and_a_state_may_exceed_a_payload()
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn slow_batch_commits_and_the_next_batches_are_small() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let client = server.client();

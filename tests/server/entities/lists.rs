@@ -34,6 +34,7 @@ async fn page(
 /// R2.102, R5.8: pages that are sorted by time have the requested size, and contain each unchanged entity once. An
 /// entity that changes meanwhile may be listed again, but is never missing.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn pages_by_time_contain_all_changed_entities() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -182,6 +182,7 @@ async fn every_waiting_lock_request_is_notified() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn no_entity_shows_an_owner_whose_end_a_client_has_seen() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

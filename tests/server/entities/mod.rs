@@ -118,6 +118,7 @@ async fn call_contains_its_caller_and_gets_one_result() {
 /// R3.16, R3.42, R5.9, R5.45: an entity has one batch at a time. Operations that arrive meanwhile are in the next
 /// batch.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_entity_has_one_batch_outstanding() {
     let server = TestServer::start().await;
     let client = server.client();
@@ -161,6 +162,7 @@ async fn an_entity_has_one_batch_outstanding() {
 /// once if the result list is short, after a delay if the batch failed. R3.61, R3.62: an abandoned batch is sent
 /// again after a delay.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn failed_batch_is_sent_again_after_a_delay() {
     let server = TestServer::start().await;
     let client = server.client();
@@ -204,6 +206,7 @@ async fn failed_batch_is_sent_again_after_a_delay() {
 
 /// R3.48, R3.49: a batch survives a lost stream and a restart of the server. R1.42: a late completion is accepted.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn batch_survives_a_lost_stream_and_a_restart() {
     let mut server = TestServer::start().await;
     let client = server.client();

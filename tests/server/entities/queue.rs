@@ -85,6 +85,7 @@ async fn long_queue_is_processed_in_order() {
 /// R3.51: if a worker keeps a batch for five times `limits.entity_lease`, the server sends the batch again. Until
 /// then no other worker gets the entity (R3.16).
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn batch_is_sent_again_when_its_lease_ends() {
     let server = TestServer::start_with_args(&["--entity-lease", "1s"]).await;
     let client = server.client();
@@ -108,6 +109,7 @@ async fn batch_is_sent_again_when_its_lease_ends() {
 /// R3.73: after ten failures of the whole batch, the server fails its operations, and the caller gets the reason. The
 /// tests in `src/dispatch/tests/` check that the delay between the attempts grows.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn caller_gets_the_failure_of_a_batch_that_always_fails() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -37,6 +37,7 @@ async fn compact_and_restart(server: &mut TestServer) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_limit_counts_each_long_value_of_a_tag_separately() {
     let mut server = TestServer::start().await;
     limit(&server, "--orchestration Import --per-tag source --concurrent 1").await;
@@ -65,6 +66,7 @@ async fn a_limit_counts_each_long_value_of_a_tag_separately() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_longest_ids_work() {
     let mut server = TestServer::start_with_args(&LONG_IDS).await;
     limit(&server, "--activity Step --concurrent 1").await;
@@ -105,6 +107,7 @@ async fn the_longest_ids_work() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn longer_ids_are_refused() {
     let mut server = TestServer::start_with_args(&LONG_IDS).await;
     let (http, (_, mut worker)) = (server.addresses.http, server.client_and_worker().await);

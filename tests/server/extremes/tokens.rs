@@ -100,6 +100,7 @@ fn token(page: &str, token: Option<durahub_proto::Text>) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn pages_survive_every_number_in_their_tokens() {
     let server = start(&[], &[]).await;
     let client = server.client();

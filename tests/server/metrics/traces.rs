@@ -362,6 +362,7 @@ async fn spans_show_entity_batches_and_failed_items() {
 /// The server logs once that the collector is unreachable. Calls succeed meanwhile, and dropped spans are counted.
 /// When the collector is back, it gets the new spans.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unreachable_collector_delays_no_call() {
     let address = ports::free();
     let server =

@@ -397,6 +397,7 @@ async fn own_list_has_the_filters_of_both_sdk_lists() {
 /// R2.78, S12: a client reads pages while instances start, end and restart. Each instance that exists all the time is
 /// listed exactly once, and so is an instance whose start was acknowledged before the first page.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn paging_is_stable_while_instances_change() {
     let server = TestServer::start().await;
     let client = server.client();

@@ -79,6 +79,7 @@ async fn long_history_is_sent_in_chunks() {
 /// R2.92: a client can read an instance that continues as new again and again. The server refuses only a reader that
 /// already has part of a generation which no longer exists.
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn instance_that_always_continues_as_new_can_be_read() {
     let server = TestServer::start().await;
     let client = server.client();

@@ -87,6 +87,7 @@ async fn purge_error(client: &Client, what: Request) -> tonic::Status {
 /// R2.86, R2.87: a purge by filter returns the exact number of instances. If its time limit ends, it says so, and
 /// another call can continue.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn purge_by_filter_returns_the_exact_count() {
     let server = TestServer::start().await;
     let client = server.client();

@@ -17,6 +17,7 @@ async fn next_message(stream: &mut Streaming<IsActiveResponse>) -> bool {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn scaler_counts_waiting_and_leased_items() {
     let task_hubs = vec!["default".to_owned(), "orders".to_owned()];
     let server = TestServer::start_with(ServerOptions { task_hubs, ..Default::default() }).await;

@@ -73,6 +73,7 @@ async fn go_worker_that_cancels_its_stream_loses_its_activity_although_its_conne
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn live_worker_keeps_its_activity_for_a_limited_time_and_its_late_result_wins() {
     let server = server(&["--live-worker-grace=1s"]).await;
     let (mut stopping, first) = busy_worker(&server, "a", direct()).await;
@@ -92,6 +93,7 @@ async fn live_worker_keeps_its_activity_for_a_limited_time_and_its_late_result_w
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn worker_that_comes_back_keeps_its_activity_beyond_the_grace_period() {
     let server = server(&["--ephemeral", "--proxy-grace=2m"]).await;
     let (mut worker, activity) = busy_worker(&server, "a", named("w")).await;

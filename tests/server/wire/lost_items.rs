@@ -71,6 +71,7 @@ async fn instance_get_says_when_an_activity_in_doubt_is_sent_again() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn dotnet_worker_loses_its_activity_with_its_stream_but_the_provider_does_not() {
     for stream_number in [0, 1] {
         let server = TestServer::start_with_args(&["--redelivery-grace=100ms"]).await;
@@ -156,6 +157,7 @@ async fn prepare_second_turn(server: &TestServer, input_bytes: usize) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn turn_whose_history_stream_broke_is_sent_again_five_times() {
     let broken = "Error reading next message. IOException: The request was aborted.";
     for (input_bytes, code, detail, turns) in [
@@ -218,6 +220,7 @@ async fn stop_of_newer_javascript_or_of_dotnet_framework_frees_the_activities() 
 
 /// Go 1.0 stops reading its stream while an activity waits for a slot.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn timed_out_run_keeps_its_slot_in_a_go_worker() {
     let server = TestServer::start().await;
     run_command(&server, &["hub", "limit", "default", "--activity=Charge", "--timeout=1s"]);

@@ -214,6 +214,7 @@ async fn item_above_the_message_size_fails_only_its_instance() {
 
 /// R3.49, R3.61, R3.62, S5: items of a lost stream and abandoned items are sent again with a new token.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn items_are_sent_again_after_disconnect_and_abandon() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -34,6 +34,7 @@ async fn wait_for_metric(server: &TestServer, series: &str, value: f64) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn lease_of_a_name_replaces_the_general_lease_and_applies_to_running_activities() {
     let server = TestServer::start_with_args(&["--activity-lease=1s"]).await;
     limit(&server, "--activity * --lease 1h").unwrap();
@@ -63,6 +64,7 @@ async fn lease_of_a_name_replaces_the_general_lease_and_applies_to_running_activ
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn activity_that_runs_far_longer_than_others_is_reported_and_not_sent_again() {
     let server = TestServer::start_with_args(&["--overdue-after=1s"]).await;
     let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
@@ -84,6 +86,7 @@ async fn activity_that_runs_far_longer_than_others_is_reported_and_not_sent_agai
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn activities_of_ended_and_purged_orchestrations_leave_the_queues() {
     let server = TestServer::start_with_args(&["--redelivery-grace=0s"]).await;
     let client = server.client();

@@ -56,6 +56,7 @@ async fn inputs_do_not_count_for_the_size_of_a_turn_and_clients_still_get_them()
 
 /// R2.94, R3.30
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_streamed_history_lacks_the_inputs_and_they_do_not_cause_streaming() {
     for (result_bytes, is_streamed) in [(10, false), (20_000, true)] {
         let server = TestServer::start_with_args(&["--stream-history-above", "16KiB"]).await;
@@ -108,6 +109,7 @@ async fn a_turn_takes_as_many_events_as_fit_beside_its_history() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn turns_lack_the_inputs_after_a_restart_a_rewind_and_a_reset() {
     let mut server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;

@@ -221,11 +221,13 @@ async fn create_and_remove(engine: Arc<dyn KeyValueEngine>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_replica_in_memory_is_removed_and_created_again() {
     create_and_remove(Arc::<MemoryEngine>::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_replica_on_disk_is_removed_and_created_again() {
     let dir = tempfile::tempdir().unwrap();
     create_and_remove(Arc::new(DiskEngine::for_test(dir.path()))).await;

@@ -127,8 +127,8 @@ on_both_engines! {
 }
 
 macro_rules! with_cold_rows {
-    ($($name:ident)*) => {
-        mod cold { $(#[test] fn $name() { super::$name(super::TestEngine::cold()); })* }
+    ($($(#[$mark:meta])? $name:ident)*) => {
+        mod cold { $(#[test] $(#[$mark])? fn $name() { super::$name(super::TestEngine::cold()); })* }
     };
 }
 
@@ -136,6 +136,7 @@ with_cold_rows! {
     rows_of_any_size_are_read_back
     row_with_the_longest_key_can_have_chunks
     buffered_rows_hide_stored_rows
+    #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
     random_reads_and_writes_match_a_map
     shrunken_row_leaves_no_chunks
     damaged_rows_are_found

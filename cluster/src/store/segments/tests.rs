@@ -61,6 +61,7 @@ fn stored_formats_never_change() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restart_keeps_the_synced_changes_and_the_files_stay_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = SegmentLog::create(dir.path(), SMALL_SEGMENT).unwrap();

@@ -202,6 +202,7 @@ mod tests {
     /// The test uses many databases at once. They share the few background threads of sled, so sled keeps the files of
     /// a closed database open for longer.
     #[test]
+    #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
     fn closed_database_opens_again_at_once() {
         std::thread::scope(|scope| {
             for _ in 0..8 {

@@ -96,6 +96,7 @@ pub(super) fn compact_while_rows_change(
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn compaction_frees_space_while_rows_change() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
@@ -110,6 +111,7 @@ fn compaction_frees_space_while_rows_change() {
 
 /// The rows are like those of orders with tags: small index rows, and then the histories.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn copy_of_small_and_large_rows_fits_into_its_estimate() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
@@ -137,6 +139,7 @@ fn copy_of_small_and_large_rows_fits_into_its_estimate() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn compaction_is_abandoned_when_the_node_stops() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
@@ -147,6 +150,7 @@ fn compaction_is_abandoned_when_the_node_stops() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn failed_compaction_keeps_all_rows_and_is_not_repeated() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
@@ -172,6 +176,7 @@ fn old_database_stays_current_until_the_copy_is_complete() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn log_entries_get_at_most_half_of_the_reserve_after_compactions() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());

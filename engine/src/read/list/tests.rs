@@ -251,6 +251,7 @@ fn pages_contain_each_instance_once_while_instances_change() {
 
 /// The number of rows that a page reads depends on its size and not on the number of stored instances.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_page_reads_about_as_many_rows_as_it_returns() {
     use OrchestrationStatus::{Completed, Failed};
     let mut partition = CountingPartition::default();

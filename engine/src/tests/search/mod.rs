@@ -65,6 +65,7 @@ fn add_orders(partition: &mut CountingPartition, numbers: std::ops::Range<u32>) 
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_search_reads_few_rows_among_many_orchestrations() {
     let mut partition = indexed_partition();
     add_orders(&mut partition, 0..5000);

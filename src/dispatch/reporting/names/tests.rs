@@ -24,6 +24,7 @@ fn totals<'a>(names: impl IntoIterator<Item = &'a NameFigures>) -> (u64, u64) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_flood_of_names_is_bounded_and_hides_no_frequent_name() {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let mut tables = NameTables::default();

@@ -49,6 +49,7 @@ impl World {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn ten_healthy_items_run_at_most_four_times_beside_a_killer() {
     run_cases(60, |world| {
         world.start_workers(1..=3);
@@ -140,6 +141,7 @@ fn a_rolling_update_that_kills_all_workers_delays_no_item() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn two_hundred_suspects_run_within_five_minutes_after_a_rollback() {
     run_cases(4, |world| {
         let (crash, bad_time) =
@@ -276,6 +278,7 @@ fn only_activities_that_run_too_long_time_out_in_a_busy_worker() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn all_activities_of_a_frozen_worker_time_out() {
     run_cases(10, |world| {
         world.set_limit(own::Limit { timeout_milliseconds: Some(2000), ..Default::default() });

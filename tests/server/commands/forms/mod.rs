@@ -148,6 +148,7 @@ async fn each_form_has_a_case() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_form_keeps_what_has_changed_since_it_was_opened() {
     let server = TestServer::start().await;
     let (limit, handler) = ("limit default --activity pay", "handler default --orchestration a");

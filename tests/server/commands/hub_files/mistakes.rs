@@ -3,6 +3,7 @@
 use super::{SHOP, export, hub, line, shop};
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_mistake_has_its_line_and_nothing_changes() {
     let server = shop().await;
     for (right, wrong, message) in [

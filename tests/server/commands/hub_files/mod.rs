@@ -58,6 +58,7 @@ async fn shop() -> TestServer {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_file_says_the_same_as_the_commands() {
     let server = TestServer::start().await;
     let file = r#"
@@ -161,6 +162,7 @@ async fn an_unchanged_file_writes_nothing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn pauses_and_a_freeze_stay() {
     let server = shop().await;
     for words in [
@@ -192,7 +194,7 @@ async fn pauses_and_a_freeze_stay() {
 }
 
 #[tokio::test]
-#[cfg_attr(windows, ignore = "needs a Unix terminal")]
+#[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn a_shorter_retention_needs_consent() {
     let server = shop().await;
     let shorter = SHOP.replace("30d", "1d").replace("= 5", "= 8");

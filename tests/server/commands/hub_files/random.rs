@@ -115,6 +115,7 @@ async fn interrupt_apply(server: &TestServer, text: &str, after: Duration) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_task_hub_equals_its_last_file_and_keeps_its_pauses() {
     let (server, elsewhere) =
         (TestServer::start().await, TestServer::start_with_args(&["--ephemeral"]).await);
@@ -180,6 +181,7 @@ fn tables(entry: &Value) -> BTreeMap<String, Value> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn rules_with_only_the_differing_options_reach_the_same_as_a_file() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let mut file = configuration(&mut Rng::with_seed(0));

@@ -32,6 +32,7 @@ async fn a_rule_changes_only_its_options_and_keeps_a_pause() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn never_exempts_a_name_and_default_removes_its_value() {
     let server = TestServer::start_with_args(&["--ephemeral", "--task-hubs=shop"]).await;
     let cases = [
@@ -111,6 +112,7 @@ async fn the_list_of_a_name_begins_with_its_most_specific_rule() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_second_handler_must_say_whether_it_is_a_compensation() {
     let server = shop().await;
     let order = async |words: &str| rule(&server, &format!("--orchestration order {words}")).await;
@@ -136,6 +138,7 @@ async fn a_second_handler_must_say_whether_it_is_a_compensation() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_mistake_names_its_flag_and_changes_nothing() {
     let server = shop().await;
     for (words, error) in [

@@ -6,6 +6,7 @@ use serde_json::json;
 use super::{SHOP, export, finish, line, read, save};
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_node_starts_only_with_its_file() {
     let file = save(SHOP);
     let flag = format!("--apply={}", file.display());
@@ -37,6 +38,7 @@ async fn a_node_starts_only_with_its_file() {
 
 /// With skipped time, an active schedule would start its first run at once.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn schedules_of_the_file_can_begin_paused() {
     let file = save(SHOP);
     let flag = format!("--apply={}", file.display());

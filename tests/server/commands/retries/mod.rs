@@ -99,6 +99,7 @@ async fn two_hundred_payouts_outlast_an_outage_of_four_hours() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_count_survives_a_restart_and_a_repeated_failure_counts_once() {
     let mut server = TestServer::start().await;
     limit(&server, "pay --retry-for forever").await;
@@ -131,6 +132,7 @@ async fn the_count_survives_a_restart_and_a_repeated_failure_counts_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn some_errors_reach_the_code_at_once() {
     let server = with_rule("--retry-for 1d").await;
     limit(&server, "pay --retry-except CardDeclined").await;
@@ -158,6 +160,7 @@ async fn some_errors_reach_the_code_at_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn after_its_time_the_code_gets_the_last_failure() {
     let server = with_rule("--retry-for 1h").await;
     let (_, mut worker) = server.client_and_worker().await;
@@ -190,6 +193,7 @@ async fn no_worker_gets_an_attempt_that_was_waiting_when_a_timer_fired() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_cancel_waits_for_no_attempt_and_its_handler_learns_of_the_step() {
     let server = with_rule("--retry-for 1d").await;
     line(&server, "hub handler default --orchestration Order --on-cancel undo").await.code(0);
@@ -207,6 +211,7 @@ async fn a_cancel_waits_for_no_attempt_and_its_handler_learns_of_the_step() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn between_two_attempts_an_activity_holds_no_permit() {
     let server = with_rule("--retry-for 1d --concurrent 1").await;
     let (client, mut worker) = server.client_and_worker().await;
@@ -223,6 +228,7 @@ async fn between_two_attempts_an_activity_holds_no_permit() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_attempts_go_to_each_worker_in_turn() {
     let server = with_rule("--retry-for 1d").await;
     let (client, mut old) = server.client_and_worker().await;

@@ -92,6 +92,7 @@ async fn a_wrong_rule_gets_its_remedy() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_long_retry_shows_everywhere_and_one_command_ends_its_pause() {
     let server = with_rule("--retry-for 1d").await;
     let (client, mut worker) = server.client_and_worker().await;

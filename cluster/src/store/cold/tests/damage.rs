@@ -88,6 +88,7 @@ fn each_flipped_bit_of_the_manifest_is_found() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn no_flipped_bit_of_a_file_gives_a_wrong_row_or_passes_the_check() {
     let mut replica = Replica::new();
     replica.put('c', 0..30, 80);

@@ -284,6 +284,7 @@ fn a_scan_jumps_over_dead_rows_that_an_earlier_scan_has_passed() {
 
 /// Writers wait during one attempt.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_search_passes_deleted_rows_in_several_attempts_and_finds_the_same_rows() {
     for are_tombstones_cold in [false, true] {
         let mut replica = Replica::with(ColdOptions { move_bytes: super::MOVE_BYTES, ..ON });
@@ -332,6 +333,7 @@ fn deleted_rows_and_chunks_count_towards_the_size_of_a_piece() {
 
 /// The tree of the library cannot open after 256 ingestions without a merge. It also forgets which one is the newest.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn the_newest_of_three_hundred_runs_counts_after_a_restart() {
     let mut replica = Replica::new();
     for number in 0..300 {

@@ -74,6 +74,7 @@ fn run(seed: u64) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn rows_match_a_map() {
     test_seeds::or(0..1).for_each(run);
 }

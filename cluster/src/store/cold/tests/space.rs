@@ -11,6 +11,7 @@ fn live_bytes(replica: &Replica) -> u64 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn files_stay_close_to_the_live_rows_under_a_steady_retention() {
     let mut replica = Replica::with(ColdOptions { move_bytes: 64 << 10, ..ON });
     for first in (0..2400).step_by(40) {
@@ -137,6 +138,7 @@ fn a_purge_beside_a_backlog_returns_its_space_without_a_copy() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_start_compacts_only_if_rows_can_move() {
     let options = ColdOptions { move_bytes: 32 << 20, ..ON };
     let mut replica = Replica::with(options);

@@ -21,6 +21,7 @@ fn open(path: &Path) -> SharedEngine {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn shared_database_is_split_only_when_that_is_allowed() {
     let dir = folder_of_format_3();
     let engine = with_few_live_rows(dir.path(), open);
@@ -50,6 +51,7 @@ fn is_frozen(engine: &SharedEngine) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
     let dir = folder_of_format_3();
     let engine = with_few_live_rows(dir.path(), open);

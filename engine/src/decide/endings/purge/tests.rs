@@ -56,6 +56,7 @@ fn sweep(partition: &mut CountingPartition) -> usize {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_long_history_is_deleted_in_small_commands() {
     let mut partition = CountingPartition::default();
     long(&mut partition, "long", 3000);
@@ -115,6 +116,7 @@ fn a_large_history_is_deleted_in_small_commands() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn continue_as_new_deletes_a_long_history_in_small_commands() {
     let mut partition = CountingPartition::default();
     long(&mut partition, "o1", 2000);
@@ -137,6 +139,7 @@ fn continue_as_new_deletes_a_long_history_in_small_commands() {
 
 /// R2.97: A task hub with active instances is deleted in small commands, and no new instances appear.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_task_hub_is_deleted_in_small_commands() {
     let mut partition = CountingPartition::default();
     long(&mut partition, "history", 1500);
