@@ -202,6 +202,7 @@ const SERVED: &[CallRule] = &[
     action("/durahub.v1.TaskHubFileService/ApplyFile", Requirement::Administer),
     call("/durahub.v1.TaskHubFileService/ExportFile", Requirement::Read),
     call("/durahub.v1.RuleService/ListRules", Requirement::Read),
+    call("/durahub.v1.RuleService/PreviewRule", Requirement::Read),
     action("/durahub.v1.RuleService/ChangeRule", Requirement::Administer),
     call("/durahub.v1.TaskHubHealthService/GetHealth", Requirement::Read),
     call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),

@@ -61,7 +61,8 @@ enum HubCommand {
     /// for the file. Copy it there, because the next apply resets each name that the file has.
     ///
     /// Without options, the command lists the rules of the name and of each pattern that matches it, the most specific first. All
-    /// of their limits and exceptions apply. For any other option, only the first value counts.
+    /// of their limits and exceptions apply. For any other option, only the first value counts, or either of two patterns with
+    /// the same length.
     Rule(rule::RuleArgs),
     /// Create a task hub.
     ///

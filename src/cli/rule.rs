@@ -122,7 +122,6 @@ pub(super) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> 
         per_tag: per_tag.unwrap_or_default(),
         options: options.into_iter().collect(),
         allows_deletion: yes,
-        dry_run: false,
     };
     change(server, &flag.select(server, hub)?, request).await
 }
@@ -134,6 +133,7 @@ async fn list(
 ) -> anyhow::Result<()> {
     let answer = connect(server, hub).await?.list_rules(own::ListRulesRequest { target }).await;
     let list: RuleList = json::parse(answer)?;
+    list.warnings.iter().for_each(|warning| output::note(warning));
     if server.output == Output::Json {
         return json::print(&list);
     }
@@ -150,22 +150,17 @@ async fn change(
     mut request: own::ChangeRuleRequest,
 ) -> anyhow::Result<()> {
     let mut rpc = connect(server, hub).await?;
-    let mut answer = rpc.change_rule(request.clone()).await;
-    if !request.allows_deletion
-        && answer.as_ref().is_err_and(|it| it.code() == Code::FailedPrecondition)
-    {
-        let preview = own::ChangeRuleRequest { dry_run: true, ..request.clone() };
-        let deletions = report_of(rpc.change_rule(preview).await)?.deletions;
+    if !request.allows_deletion {
+        let deletions = report_of(rpc.preview_rule(request.clone()).await)?.deletions;
+        for deletion in &deletions {
+            output::note(&format!("with this rule, {deletion}, which is sooner than before"));
+        }
         if !deletions.is_empty() {
-            deletions.iter().for_each(|it| {
-                output::note(&format!("with this rule, {it}, which is sooner than before"))
-            });
             confirm::ask(&format!("Change task hub {hub}?"), "shorter idle time")?;
             request.allows_deletion = true;
-            answer = rpc.change_rule(request).await;
         }
     }
-    let report = report_of(answer)?;
+    let report = report_of(rpc.change_rule(request).await)?;
     report.warnings.iter().for_each(|warning| output::note(warning));
     match server.output {
         Output::Json => json::print(&report),

@@ -193,6 +193,14 @@ impl RuleService for OwnServices {
         self.respond_with_json(&RequestReservation::of(request.extensions()), rules).await
     }
 
+    async fn preview_rule(
+        &self,
+        request: Request<own::ChangeRuleRequest>,
+    ) -> RpcResult<own::JsonResponse> {
+        let report = self.0.preview_rule(hub_name(request.metadata())?, request.get_ref()).boxed();
+        self.respond_with_json(&RequestReservation::of(request.extensions()), report).await
+    }
+
     async fn change_rule(
         &self,
         request: Request<own::ChangeRuleRequest>,

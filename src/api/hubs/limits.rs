@@ -183,6 +183,27 @@ impl Api {
         Ok(own::ListLimitsResponse { limits })
     }
 
+    /// Returns a warning if no recent work has this name. A failed read must not fail the change that it follows.
+    pub(crate) async fn warn_of_unknown_name(
+        &self,
+        hub_name: &str,
+        kind: own::WorkKind,
+        name: &str,
+    ) -> Option<String> {
+        let view = self.view(hub_name, false).await.ok()?;
+        let known = match kind {
+            own::WorkKind::Orchestrator => timeout(REPORT_TIME, view.counts().boxed())
+                .await
+                .ok()?
+                .ok()?
+                .by_name
+                .into_keys()
+                .collect(),
+            _ => timeout(REPORT_TIME, view.read_report().boxed()).await.ok()?.known_names,
+        };
+        unknown_name(name, &known, true)
+    }
+
     /// Refuses an option that is out of range, or that would have no effect, such as the timeout of an entity.
     pub(crate) fn check_limit(&self, limit: &own::Limit) -> Result<(), String> {
         self.limits().check_name("name", &limit.name)?;

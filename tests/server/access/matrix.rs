@@ -49,6 +49,7 @@ const MAY: &[(&str, &[&str])] = &[
             "/durahub.v1.TaskHubFileService/DiffFile",
             "/durahub.v1.TaskHubFileService/ExportFile",
             "/durahub.v1.RuleService/ListRules",
+            "/durahub.v1.RuleService/PreviewRule",
             "/durahub.v1.TaskHubHealthService/GetHealth",
         ],
     ),

@@ -67,7 +67,7 @@ async fn run_script(
     }
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
 
-    let limit = PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100);
+    let limit = PROGRAM_LIMIT * (1 + (seeds.end - seeds.start) as u32 / 100);
     let mut programs = tokio::task::spawn_blocking(move || output_time(limit, &mut command));
     let mut victim = 1;
     let output = loop {
@@ -172,7 +172,9 @@ fn holds_across_restores() {
     command.arg("--").arg(worker.get_program()).args(worker.get_args());
     command.env("no_proxy", "*").env("PYTHONDONTWRITEBYTECODE", "1");
 
-    let output = output_time(PROGRAM_LIMIT * (1 + seeds.len() as u32 / 100), &mut command).unwrap();
+    let output =
+        output_time(PROGRAM_LIMIT * (1 + (seeds.end - seeds.start) as u32 / 100), &mut command)
+            .unwrap();
     print!("{}", String::from_utf8_lossy(&output.stdout));
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::{Entries, Entry, EntryName};
 use super::options;
 use super::values::Shape;
+use crate::policy::handlers;
 use crate::policy::hub_settings::DEFAULT;
 
 /// What an apply changes.
@@ -79,9 +80,15 @@ impl Plan {
     }
 
     fn add(&mut self, at: &EntryName, old: &Entry, new: &Entry) {
-        if old.settings != new.settings {
-            self.settings.extend(old.settings.keys().map(|it| (it.clone(), DEFAULT.to_owned())));
-            self.settings.extend(new.settings.clone());
+        // Another command may change the other settings meanwhile.
+        for name in old.settings.keys().chain(new.settings.keys()) {
+            if old.settings.get(name) != new.settings.get(name) {
+                let value = new.settings.get(name).map_or(DEFAULT, String::as_str);
+                self.settings.insert(name.clone(), value.to_owned());
+                // A new handler would lose the mark of the old one.
+                let mark = handlers::mark_of(name);
+                self.settings.extend(new.settings.get(&mark).map(|it| (mark.clone(), it.clone())));
+            }
         }
         if old.schedule != new.schedule {
             self.schedules.push((at.name.clone(), new.schedule.clone()));

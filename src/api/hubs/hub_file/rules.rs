@@ -16,7 +16,7 @@ use super::apply::NewSchedules;
 use super::entries::{Entries, Entry, EntryName, Section};
 use super::hints;
 use super::options::{self, FileOption, OPTIONS, UNDOES};
-use super::plan::Report;
+use super::plan::{Plan, Report};
 use super::values::{Shape, is_same_key, texts_of};
 use crate::api::Api;
 use crate::engine::read::excerpt;
@@ -67,6 +67,7 @@ pub(crate) static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct RuleList {
     pub(crate) rules: Vec<RuleOption>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// One option of a name or a pattern.
@@ -89,13 +90,22 @@ impl Api {
         target: Option<&own::RuleTarget>,
     ) -> Result<RuleList, Status> {
         let hub = self.existing_hub(hub_name).await?;
-        let (entries, _) = self.stored_rules(hub_name, &hub).await?;
-        let shown = match target {
-            Some(target) => matching(&entries, &entry_name(target)?),
+        let (entries, limits) = self.stored_rules(hub_name, &hub).await?;
+        let at = target.map(entry_name).transpose()?;
+        let shown = match &at {
+            Some(at) => matching(&entries, at),
             None => entries.iter().filter(|(at, _)| at.section.has_names()).collect(),
         };
-        let rules = shown.into_iter().flat_map(|(at, entry)| options_of(at, entry));
-        Ok(RuleList { rules: rules.collect() })
+        let rules = shown.into_iter().flat_map(|(at, entry)| options_of(at, entry)).collect();
+        Ok(RuleList { rules, warnings: pauses(&limits, at.as_ref()) })
+    }
+
+    pub(crate) async fn preview_rule(
+        &self,
+        hub_name: &str,
+        request: &own::ChangeRuleRequest,
+    ) -> Result<Report, Status> {
+        Ok(self.plan_rule(hub_name, request).await?.report)
     }
 
     pub(crate) async fn change_rule(
@@ -103,17 +113,8 @@ impl Api {
         hub_name: &str,
         request: &own::ChangeRuleRequest,
     ) -> Result<Report, Status> {
-        let at = entry_name(&request.target.clone().unwrap_or_default())?;
-        let typed = typed_options(&at, &request.options).map_err(Status::invalid_argument)?;
-        let hub = self.existing_hub(hub_name).await?;
-        let (old, limits) = self.stored_rules(hub_name, &hub).await?;
-        let mut new = old.clone();
-        let entry = new.entry(at.clone()).or_default();
-        self.edit(entry, &at, &request.per_tag, &typed).map_err(Status::invalid_argument)?;
-
-        let mut plan = self.plan_between(hub_name, false, &old, &new, &limits).await?;
-        plan.report.warnings = warnings(&new, &at, &typed);
-        if request.dry_run || !plan.report.has_changes() {
+        let mut plan = self.plan_rule(hub_name, request).await?;
+        if !plan.report.has_changes() {
             return Ok(plan.report);
         }
         if !plan.report.deletions.is_empty() && !request.allows_deletion {
@@ -122,9 +123,38 @@ impl Api {
                 plan.report.deletions.join("; ")
             )));
         }
-        let executed = Box::pin(self.execute(hub_name, &plan, NewSchedules::Active));
-        plan.report.warnings.extend(executed.await?);
+        let mut warnings = Box::pin(self.execute(hub_name, &plan, NewSchedules::Active)).await?;
+        let target = request.target.clone().unwrap_or_default();
+        let unknown = Box::pin(self.warn_of_unknown_name(
+            hub_name,
+            target.kind(),
+            &entry_name(&target)?.name,
+        ))
+        .await;
+        if let Some(unknown) = unknown.filter(|text| !warnings.iter().any(|it| it.contains(text))) {
+            warnings.push(unknown);
+        }
+        plan.report.warnings.extend(warnings);
         Ok(plan.report)
+    }
+
+    async fn plan_rule(
+        &self,
+        hub_name: &str,
+        request: &own::ChangeRuleRequest,
+    ) -> Result<Plan, Status> {
+        let at = entry_name(&request.target.clone().unwrap_or_default())?;
+        let typed = typed_options(&at, &request.options).map_err(Status::invalid_argument)?;
+        let hub = self.existing_hub(hub_name).await?;
+        let (old, limits) = self.stored_rules(hub_name, &hub).await?;
+        let mut new = old.clone();
+        let entry = new.entry(at.clone()).or_default();
+        self.edit(entry, &at, &request.per_tag, &typed).map_err(Status::invalid_argument)?;
+        check_undoes(&old, entry, &at, &typed).map_err(Status::invalid_argument)?;
+
+        let mut plan = self.plan_between(hub_name, false, &old, &new, &limits).await?;
+        plan.report.warnings = [warnings(&new, &at, &typed), pauses(&limits, Some(&at))].concat();
+        Ok(plan)
     }
 
     fn edit(
@@ -134,7 +164,6 @@ impl Api {
         per_tag: &str,
         typed: &[(&FileOption, &str)],
     ) -> Result<(), String> {
-        let old_handlers = options::marks(entry, at);
         for (option, text) in typed {
             self.edit_option(entry, at, per_tag, option, text)
                 .map_err(|remedy| format!("--{}: {remedy}", option.flag()))?;
@@ -143,17 +172,6 @@ impl Api {
         let new_handlers = options::marks(entry, at);
         let is_kept = |mark: &String| new_handlers.iter().any(|(_, it)| it == mark);
         entry.settings.retain(|it, _| handlers::marked_rule(it).is_none() || is_kept(it));
-
-        // A wrong mark and a missing one can both lead a repair to a second charge, so the user must decide.
-        let has_mark = new_handlers.iter().any(|(_, mark)| entry.settings.contains_key(mark));
-        let has_added_handler = new_handlers.iter().any(|it| !old_handlers.contains(it));
-        if has_mark && has_added_handler && !typed.iter().any(|(it, _)| it.key == UNDOES) {
-            let marked = old_handlers.first().map(|(key, _)| *key);
-            return Err(format!(
-                "--undoes: is missing; add --undoes if both handlers are compensations, or --undoes={} if only the existing one is",
-                marked.unwrap_or_default()
-            ));
-        }
 
         let sets_grace =
             typed.iter().any(|(it, text)| it.key == "grace" && !choice::is(text, DEFAULT));
@@ -200,6 +218,53 @@ impl Api {
     }
 }
 
+/// After a wrong guess whether a handler is a compensation, a repair could charge twice. So if a name has a compensation, of its
+/// own or from a pattern, the user must say it for each new handler.
+fn check_undoes(
+    old: &Entries,
+    new: &Entry,
+    at: &EntryName,
+    typed: &[(&FileOption, &str)],
+) -> Result<(), String> {
+    let is_mark = |setting: &String| handlers::marked_rule(setting).is_some();
+    let marked = matching(old, at).into_iter().find(|(_, it)| it.settings.keys().any(is_mark));
+    let Some((pattern, _)) = marked else { return Ok(()) };
+    let own_handlers = options::marks(new, at);
+    let is_new = |(_, mark): &(&str, String)| {
+        let handler = handlers::marked_rule(mark).unwrap_or_default();
+        old.get(at).and_then(|it| it.settings.get(handler)) != new.settings.get(handler)
+    };
+    match typed.iter().any(|(it, _)| it.key == UNDOES) {
+        false if own_handlers.iter().any(is_new) => Err(format!(
+            "--undoes: is missing, because {} has a compensation handler; add --undoes if all handlers of {} are compensations, \
+             --undoes=on_cancel or --undoes=on_failure if one is, or --undoes=no",
+            pattern.name, at.name
+        )),
+        true if own_handlers.is_empty() && pattern != at => Err(format!(
+            "--undoes: belongs to the handlers of {}; change it there, or give {} its own handlers",
+            pattern.name, at.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// A pause is no rule, but it explains why work does not start. Without a name, this returns all pauses.
+fn pauses(limits: &[own::Limit], at: Option<&EntryName>) -> Vec<String> {
+    let applies = |limit: &own::Limit, at: &EntryName| {
+        at.section == Section::Rules(limit.kind()) && NamePattern(&limit.name).matches(&at.name)
+    };
+    let paused = limits.iter().filter(|it| it.is_paused() && at.is_none_or(|at| applies(it, at)));
+    paused
+        .map(|it| {
+            format!(
+                "the {} {} is paused; `durahub hub limit --resume` ends this",
+                it.kind_name(),
+                it.name
+            )
+        })
+        .collect()
+}
+
 /// Replaces the word `off` in a remedy by the word of this command.
 fn without_off(remedy: &str, option: &FileOption) -> String {
     match option.exemption() {
@@ -220,6 +285,11 @@ fn entry_name(target: &own::RuleTarget) -> Result<EntryName, Status> {
     if name.is_empty() {
         return Err(Status::invalid_argument(
             "name: is empty; write a name, or a pattern such as charge-*",
+        ));
+    }
+    if kind == WorkKind::Entity && name.contains('@') {
+        return Err(Status::invalid_argument(
+            "name: has the key of an entity; write only its name, such as chat",
         ));
     }
     Ok(Section::Rules(kind).entry(&name.to_lowercase()))
@@ -249,7 +319,8 @@ fn typed_options<'a>(
 
 /// Returns the entry of a name and those of its patterns, the most specific first.
 fn matching<'a>(entries: &'a Entries, wanted: &EntryName) -> Vec<(&'a EntryName, &'a Entry)> {
-    let of_kind = entries.iter().filter(|(at, _)| at.section == wanted.section);
+    // Of two equally specific handlers or deadlines, the later one counts.
+    let of_kind = entries.iter().rev().filter(|(at, _)| at.section == wanted.section);
     let mut found: Vec<_> =
         of_kind.filter(|(at, _)| NamePattern(&at.name).matches(&wanted.name)).collect();
     found.sort_by_key(|(at, _)| Reverse(NamePattern(&at.name).rank()));
@@ -260,7 +331,11 @@ fn options_of(at: &EntryName, entry: &Entry) -> Vec<RuleOption> {
     let mut found = Vec::new();
     for tag in entry.tags() {
         for option in options::of(at.section) {
-            found.extend(option.get(entry, at, tag).map(|value| RuleOption {
+            // A handler never has the mark of a pattern, which the list may show below.
+            let has_handler =
+                option.key == UNDOES && tag.is_empty() && !options::marks(entry, at).is_empty();
+            let value = option.get(entry, at, tag).or_else(|| has_handler.then(|| false.into()));
+            found.extend(value.map(|value| RuleOption {
                 kind: options::target(at, tag).kind_name().to_owned(),
                 name: at.name.clone(),
                 per_tag: (!tag.is_empty()).then(|| tag.to_owned()),

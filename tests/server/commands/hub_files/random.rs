@@ -161,10 +161,15 @@ fn flags_between(old: Option<&Value>, new: Option<&Value>) -> Vec<String> {
             Some(Value::String(text)) => text.clone(),
             Some(other) => other.to_string(),
         };
-        // A further handler needs `undoes` again.
-        if before != after || key == "undoes" {
+        if before != after && key != "undoes" {
             flags.push(format!("--{}={value}", key.replace('_', "-")));
         }
+    }
+    // A new handler needs this flag even if its value stays.
+    let is_handler = |key| new.and_then(|it| it.get(key)).is_some_and(|it| it != "off");
+    if ["on_cancel", "on_failure"].into_iter().any(is_handler) {
+        let undoes = new.and_then(|it| it.get("undoes")).unwrap_or(&json!(false)).to_string();
+        flags.push(format!("--undoes={}", undoes.trim_matches('"')));
     }
     flags
 }

@@ -22,7 +22,9 @@ async fn a_rule_changes_only_its_options_and_keeps_a_pause() {
         changed.out,
         "~ activities.charge.concurrent = 8 (was 5)\n+ activities.charge.retry_for = \"1h\"\n"
     );
-    rule(&server, "--orchestration order --on-cancel undo_v2").await.code(0);
+    changed.says("the activity charge is paused").says("no recent work has the name charge");
+    rule(&server, "--activity charge").await.code(0).says("the activity charge is paused");
+    rule(&server, "--orchestration order --on-cancel undo_v2 --undoes").await.code(0);
     let expected = SHOP.replace("= 5", "= 8").replace("\"2m\"\n", "\"2m\"\nretry_for = \"1h\"\n");
     assert_eq!(export(&server, "shop").await, expected.replace("undo_order", "undo_v2"));
     assert_eq!(read(&server, "hub limit").await["limits"][0]["isPaused"], true);
@@ -113,15 +115,14 @@ async fn the_list_of_a_name_begins_with_its_most_specific_rule() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn a_second_handler_must_say_whether_it_is_a_compensation() {
+async fn a_new_handler_must_say_whether_it_is_a_compensation() {
     let server = shop().await;
     let order = async |words: &str| rule(&server, &format!("--orchestration order {words}")).await;
     let undoes =
         async || read(&server, "hub export").await["orchestrations"]["order"]["undoes"].take();
-    order("--on-failure tell_staff")
-        .await
-        .code(2)
-        .says("--undoes=on_cancel if only the existing one is");
+    for words in ["--on-failure tell_staff", "--on-cancel tell_staff"] {
+        order(words).await.code(2).says("--undoes: is missing, because order has a compensation");
+    }
     assert_eq!(export(&server, "shop").await, SHOP);
     order("--on-failure tell_staff --undoes=on_cancel").await.code(0);
     assert_eq!(undoes().await, "on_cancel");
@@ -139,6 +140,35 @@ async fn a_second_handler_must_say_whether_it_is_a_compensation() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn a_name_does_not_silently_lose_or_keep_the_compensation_of_a_pattern() {
+    let server = shop().await;
+    let set = async |words: &str| rule(&server, &format!("--orchestration {words}")).await;
+    set("t* --on-cancel undo --undoes").await.code(0);
+    set("trip --undoes=no").await.code(2).says("--undoes: belongs to the handlers of t*");
+    set("trip --on-cancel undo_trip").await.code(2).says("because t* has a compensation");
+    set("trip --on-cancel tell_staff --undoes=no").await.code(0);
+    let rules = read(&server, "hub rule --orchestration trip").await["rules"].take();
+    let marks = rules.as_array().unwrap().iter().filter(|it| it["option"] == "undoes");
+    let marks: Vec<_> = marks.map(|it| [&it["name"], &it["value"]]).collect();
+    assert_eq!(marks, [["trip", "no"], ["t*", "yes"]]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn two_commands_can_change_the_handlers_of_a_name_at_once() {
+    let server = shop().await;
+    for round in 0..10 {
+        let words = ["cancel", "failure"].map(|it| format!("--orchestration a --on-{it} h{round}"));
+        let (first, second) = tokio::join!(rule(&server, &words[0]), rule(&server, &words[1]));
+        first.code(0);
+        second.code(0);
+        let expected =
+            json!({ "on_cancel": format!("h{round}"), "on_failure": format!("h{round}") });
+        assert_eq!(read(&server, "hub export").await["orchestrations"]["a"], expected);
+    }
+}
+
+#[tokio::test]
 async fn a_mistake_names_its_flag_and_changes_nothing() {
     let server = shop().await;
     for (words, error) in [
@@ -170,6 +200,7 @@ async fn a_mistake_names_its_flag_and_changes_nothing() {
             "--orchestration order --on-cancel a,b",
             "--on-cancel: write never, default, or the name of one",
         ),
+        ("--entity @chat@1 --batch 1", "name: has the key of an entity"),
         ("--activity= --timeout 1m", "name: is empty"),
     ] {
         rule(&server, words).await.code(2).says(error);
