@@ -14,16 +14,19 @@ async fn failed_read_of_the_log_ends_the_node_and_the_others_serve() {
     cluster.start_members_balanced().await;
     cluster.terminate(3).await;
     let input = "x".repeat(400_000);
-    for number in 0..30 {
+    for number in 0..70 {
         cluster.client(1).start(&format!("old-{number}"), "Archive", &input).await;
     }
 
-    // A leader reads its first segment when the stopped node catches up.
+    // A leader reads its old segments when the stopped node catches up. It may already hold a message of 4 MiB for this node, which
+    // is all that one partition has in one segment. So three segments are damaged.
     let status = cluster.status(1).await;
     let damaged = status.groups[1].leader.unwrap();
-    let segment = cluster.data(damaged).join("log/0000000001.segment");
-    let segment = File::options().write(true).open(segment).unwrap();
-    segment.write_all_at(&vec![0; 8 << 20], 0).unwrap();
+    for number in 1..=3 {
+        let segment = cluster.data(damaged).join(format!("log/000000000{number}.segment"));
+        let segment = File::options().write(true).open(segment).unwrap();
+        segment.write_all_at(&vec![0; 8 << 20], 0).unwrap();
+    }
     cluster.launch(3);
 
     assert_eq!(cluster.wait_for_end(damaged).await.code(), Some(74));
