@@ -16,6 +16,13 @@ public abstract class AppTests(AppTests.Run run)
     protected async Task CheckAsync(string scenario)
     {
         JsonObject seen = await run.Results[scenario];
+        if (Setup.Reference is not null && scenario is "timers" or "traced")
+        {
+            // These scenarios return whether a timer was due when it fired. The queues of Azure Storage count whole seconds, so their
+            // timers can fire early, as the manual says. Durahub must always answer true.
+            seen["end"]![1] = true;
+        }
+
         string file = Path.Combine(Setup.Sources, $"expected/{run.App}.json");
         JsonObject recorded = Read(file);
         if (Setup.Reference is not null && Environment.GetEnvironmentVariable("UPDATE_GOLDENFILES") == "1")
@@ -61,7 +68,8 @@ public abstract class AppTests(AppTests.Run run)
 
         public string App => app;
 
-        public string TaskHub => "Scenarios" + app.Replace("-", "");
+        /// <summary>Two hosts of one app run side by side, and on the reference they share a storage account.</summary>
+        public string TaskHub { get; } = $"Scenarios{Guid.NewGuid():N}";
 
         public Node? Node { get; private set; }
 
@@ -73,11 +81,11 @@ public abstract class AppTests(AppTests.Run run)
             host = await FunctionsHost.StartAsync(app, Node?.ConnectionString(), [$":hubName={TaskHub}", ":defaultVersion=2", .. settings]);
             foreach (string name in Scenarios.Of(app).Where(it => it != Scenarios.Last))
             {
-                Results[name] = new Scenarios(host, app).RunAsync(name);
+                Results[name] = new Scenarios(host, app, TaskHub).RunAsync(name);
             }
 
             Task others = Task.WhenAll(Results.Values);
-            Results[Scenarios.Last] = others.ContinueWith(_ => new Scenarios(host, app).RunAsync(Scenarios.Last), TaskScheduler.Default).Unwrap();
+            Results[Scenarios.Last] = others.ContinueWith(_ => new Scenarios(host, app, TaskHub).RunAsync(Scenarios.Last), TaskScheduler.Default).Unwrap();
         }
 
         public Task DisposeAsync()

@@ -8,7 +8,7 @@ namespace Durahub.Tests.Functions;
 /// Drives the scenarios of an app through the management API. A scenario asserts nothing. It notes what it sees, and
 /// <see cref="AppTests"/> compares this with what Microsoft's provider has answered.
 /// </summary>
-public sealed class Scenarios(FunctionsHost host, string app)
+public sealed class Scenarios(FunctionsHost host, string app, string taskHub)
 {
     /// <summary>This scenario purges by status, so it runs after the others.</summary>
     public const string Last = "client";
@@ -210,6 +210,6 @@ public sealed class Scenarios(FunctionsHost host, string app)
             Note(name, value);
         }
 
-        Note("client factory", await host.GetAsync("/factory/Scenarios" + app.Replace("-", "") + "/identity"));
+        Note("client factory", await host.GetAsync($"/factory/{taskHub}/identity"));
     }
 }
