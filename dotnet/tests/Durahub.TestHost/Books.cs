@@ -19,7 +19,9 @@ public sealed class Books(string directory)
 
         if (File.Exists(FileOf(booking, "down")))
         {
-            throw new IOException(await File.ReadAllTextAsync(FileOf(booking, "down")));
+            string message = await File.ReadAllTextAsync(FileOf(booking, "down"));
+            await File.WriteAllTextAsync(FileOf(booking, "failed"), "");
+            throw new IOException(message);
         }
 
         lock (Ledgers)
@@ -39,6 +41,8 @@ public sealed class Books(string directory)
     public void Release(string order, string action) => File.Delete(FileOf(new(order, action), "held"));
 
     public bool HasBegun(string order, string action) => File.Exists(FileOf(new(order, action), "begun"));
+
+    public bool HasFailed(string order, string action) => File.Exists(FileOf(new(order, action), "failed"));
 
     /// <summary>Returns the actions of an order that have taken effect, such as "reserve pay".</summary>
     public string EffectsOf(string order) => File.Exists(LedgerOf(order)) ? string.Join(' ', File.ReadAllLines(LedgerOf(order))) : "";

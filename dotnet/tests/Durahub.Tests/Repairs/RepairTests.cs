@@ -128,6 +128,9 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
         await shop.BeginAsync(Id);
         await shop.UntilStepsAsync(Id, 2, "activity", "completed");
         shop.Books.Release(Id, "insure");
+
+        // The order can have ended already, and the insurer must stay down until the released step has asked it.
+        await Wait.UntilAsync(() => shop.Books.HasFailed(Id, "insure"));
         Assert.Equal(OrchestrationStatus.Failed, await shop.EndAsync(Id));
         shop.Books.Mend(Id, "insure");
         shop.Books.Mend(Id, "pay");
