@@ -94,6 +94,9 @@ public sealed class RepairTests(Shop.Fixture shops) : IClassFixture<Shop.Fixture
         shop.Books.Mend(Failed, "pay");
 
         await shop.AskAsync("instance", "repair", Id);
+
+        // The repair reaches the child as a message, so the child can still show its old end when the command returns.
+        await Wait.UntilAsync(() => shop.Books.HasBegun(Failed, "ship"));
         await AssertCompletesAsync(shop, Failed, "reserve reserve pay ship");
         await shop.RaiseAsync(Waiting, "Approve");
         await AssertCompletesAsync(shop, Waiting, "reserve pay ship");
