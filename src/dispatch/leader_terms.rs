@@ -43,6 +43,8 @@ struct TermState {
     first_lease: AtomicU64,
     /// The term in which the current leader transfer has begun. 0 if there is no transfer.
     transfer_term: AtomicU64,
+    /// The number of leader transfers that have begun and have not expired, in all terms.
+    open_transfers: Mutex<usize>,
     /// The leases of a leader transfer.
     received_leases: ReceivedLeases,
     copied_leases: ReceivedLeases,
@@ -144,15 +146,31 @@ impl LeaderTerms {
     }
 
     /// Stops sending items of a partition in this term, because another node will become the leader.
+    /// [`LeaderTerms::expire_transfer`] must follow.
     pub(crate) fn begin_transfer(&self, partition: &Partition, term: u64) {
-        self.state(partition).transfer_term.store(term, Ordering::Release);
+        let state = self.state(partition);
+        let mut open_transfers = state.open_transfers.lock();
+        *open_transfers += 1;
+        state.transfer_term.store(term, Ordering::Release);
+    }
+
+    /// Records that the time limit of one leader transfer is over.
+    pub(crate) fn expire_transfer(&self, partition: &Partition) {
+        let state = self.state(partition);
+        *state.open_transfers.lock() -= 1;
+        state.transfer_due.notify_one();
     }
 
     /// Allows sending items of a partition again, because the leader transfer has failed. Returns true if a transfer
     /// was in progress in this term. The caller must then add the open work to the queues again.
+    ///
+    /// The time limit of one transfer can end in the middle of a later one. Items that this node would send then are
+    /// missing in the exported leases. So all transfers must have expired.
     pub(crate) fn cancel_transfer(&self, partition: &Partition, term: u64) -> bool {
-        let transfer_term = &self.state(partition).transfer_term;
-        transfer_term.compare_exchange(term, 0, Ordering::AcqRel, Ordering::Acquire).is_ok()
+        let TermState { open_transfers, transfer_term, .. } = self.state(partition);
+        let open_transfers = open_transfers.lock();
+        *open_transfers == 0
+            && transfer_term.compare_exchange(term, 0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Returns a `Notify` that is notified when the time limit for a leader transfer is over. If this node still leads

@@ -17,9 +17,10 @@ use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerAnswers, WorkerProgre
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::lease_transfer::encode_lease;
 use crate::dispatch::queue::time::{duration, nanos};
-use crate::dispatch::queue::token::CompletionToken;
+use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{HubQueue, TransferredLease};
 use crate::dispatch::registry::GlobalStreamId;
+use crate::partition::state_machine::Partition;
 
 const COPY_INTERVAL: Duration = Duration::from_millis(250);
 /// Each lease makes the interval longer, so that the copies use a bounded share of the CPU and the network.
@@ -109,20 +110,35 @@ fn send_leases(
         copies.entry(group).or_default().push(encode_lease(lease, stream));
         copied.insert(group);
     }
-    let links = dispatcher.queues.stream_registry.lock().links();
     for (group, leases) in copies {
         let partition =
             dispatcher.partitions.find(group).filter(|it| dispatcher.terms.can_count_work(it));
         let Some(partition) = partition else { continue };
         let Some(term) = dispatcher.terms.leading_term(partition) else { continue };
-        let copy = TakeOver { partition: group.0, term, leases: fitting(leases) };
-        let voters = partition.progress().voters;
-        for link in links.iter().filter(|link| voters.contains(&link.node)) {
-            link.send(0, gateway_item::Item::LeaseCopy(copy.clone()));
-        }
-        // This node may win the next election itself.
-        receive_copy(dispatcher, copy);
+        send_copy(dispatcher, partition, TakeOver { partition: group.0, term, leases });
     }
+}
+
+/// Sends the leases of a leader transfer as a copy. If the chosen node is too slow, an election decides who needs them.
+pub(super) fn send_transferred_copy(
+    dispatcher: &Dispatcher,
+    partition: &Partition,
+    mut copy: TakeOver,
+) {
+    copy.leases.retain(|lease| work_of(lease).is_some_and(|it| !matches!(it, LeasedWork::Turn(_))));
+    copy.leases.iter_mut().for_each(|lease| lease.in_doubt = true);
+    send_copy(dispatcher, partition, copy);
+}
+
+fn send_copy(dispatcher: &Dispatcher, partition: &Partition, mut copy: TakeOver) {
+    copy.leases = fitting(copy.leases);
+    let voters = partition.progress().voters;
+    let links = dispatcher.queues.stream_registry.lock().links();
+    for link in links.iter().filter(|link| voters.contains(&link.node)) {
+        link.send(0, gateway_item::Item::LeaseCopy(copy.clone()));
+    }
+    // This node may win the next election itself.
+    receive_copy(dispatcher, copy);
 }
 
 pub(super) fn receive_copy(
@@ -136,8 +152,11 @@ pub(super) fn receive_copy(
 }
 
 fn instances_of(leases: &[Lease]) -> Vec<String> {
-    let tokens = leases.iter().filter_map(|lease| CompletionToken::from_text(&lease.token));
-    tokens.filter_map(|token| Some(token.work?.key().instance().to_string())).collect()
+    leases.iter().filter_map(work_of).map(|work| work.key().instance().to_string()).collect()
+}
+
+fn work_of(lease: &Lease) -> Option<LeasedWork> {
+    CompletionToken::from_text(&lease.token)?.work
 }
 
 pub(super) fn receive_run_times(dispatcher: &Arc<Dispatcher>, message: RunTimes) {

@@ -4,8 +4,9 @@
 //!
 //! 1. The old leader stops sending items of the partition, and accepts no more completions. It waits a short time until
 //!    the connections of the workers have accepted all items that were sent, and until the results that have already
-//!    arrived are committed.
-//! 2. The old leader sends its leases to the next leader ([`TransferredLease`]). Then the next leader takes over.
+//!    arrived are committed. An item that is still in transit afterwards is in doubt.
+//! 2. The old leader sends its leases to the next leader ([`TransferredLease`]), and a last copy to all voters. Then
+//!    the next leader takes over.
 //! 3. The next leader uses the leases only if it leads in the very next term. It adds them to its queues if the rows
 //!    show that the work is still open. Each lease names its worker stream by an id that is valid in the whole cluster.
 //! 4. The completion token of an item still contains the lease id of the old leader. The next leader stores this id
@@ -37,6 +38,7 @@ use tokio::time::Instant;
 
 use crate::dispatch::dispatcher::{Dispatcher, work_key};
 use crate::dispatch::leader_terms::TRANSFER_TIMEOUT;
+use crate::dispatch::lease_copies::send_transferred_copy;
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{Cause, StreamId, TransferredLease, WallTime, WorkKey};
 use crate::dispatch::registry::GlobalStreamId;
@@ -63,21 +65,26 @@ impl LeaseTransfer {
         let terms = &self.dispatcher.terms;
         let Some(partition) = self.dispatcher.partitions.find(group) else { return };
         self.wait_for_queues(partition).await;
-        let Some(term) = terms.leading_term(partition) else { return };
-        terms.begin_transfer(partition, term);
-        let (dispatcher, led_partition) = (self.dispatcher.clone(), partition.clone());
-        tokio::spawn(async move {
-            tokio::time::sleep(TRANSFER_TIMEOUT).await;
-            dispatcher.terms.transfer_due(&led_partition).notify_one();
-        });
-        let leases = self.collect_leases(partition, term).await;
-        if terms.leading_term(partition) != Some(term) {
-            // This node lost the leadership while it collected the leases, so `leases` may be incomplete. Sending it
-            // could overwrite the complete list that a concurrent transfer has sent to the same node.
+        // The Raft state names the new leader earlier than `LeaderTerms`.
+        let progress = partition.progress();
+        if progress.leader != Some(self.peers.node()) {
             return;
         }
-        let count = leases.len();
-        let take_over = TakeOver { partition: group.0, term, leases };
+        let term = progress.term;
+        let has_all_leases = terms.is_queue_complete(partition);
+        terms.begin_transfer(partition, term);
+        let leases = self.collect_leases(partition, term).await;
+        // An incomplete list would replace the copy from the previous leader, or the list of a concurrent transfer.
+        if has_all_leases && terms.leading_term(partition) == Some(term) {
+            let take_over = TakeOver { partition: group.0, term, leases };
+            send_transferred_copy(&self.dispatcher, partition, take_over.clone());
+            self.send_to_next_leader(take_over, to).await;
+        }
+        tokio::spawn(expire_transfer(self.dispatcher.clone(), partition.clone(), term));
+    }
+
+    async fn send_to_next_leader(&self, take_over: TakeOver, to: u64) {
+        let (group, count) = (GroupId(take_over.partition), take_over.leases.len());
         let request = Ask { hub: 0, about: Some(About::TakeOver(take_over)) };
         let request = Bytes::from(request.encode_to_vec());
         match self.peers.request(to, request, STEP_TIMEOUT).await {
@@ -88,7 +95,7 @@ impl LeaseTransfer {
                 partition = %group,
                 to,
                 %error,
-                "could not send the leases to the next leader; workers may get items twice"
+                "could not send the leases to the next leader"
             ),
         }
     }
@@ -219,6 +226,18 @@ impl LeaseTransfer {
             older.filter_map(|it| Some(work_key(it.effect.clone())?.0)).collect();
         for hub in hubs {
             queues.with_hub(hub, |queue| queue.wait_for_lists(WallTime(queues.node_start)));
+        }
+    }
+}
+
+/// Lets the leader continue if its transfer has failed.
+async fn expire_transfer(dispatcher: Arc<Dispatcher>, partition: Partition, term: u64) {
+    loop {
+        tokio::time::sleep(TRANSFER_TIMEOUT).await;
+        // If the chosen node has not taken over, Raft still waits for an election, and confirms no leadership.
+        let leads = dispatcher.terms.leading_term(&partition) == Some(term);
+        if !leads || partition.confirm_leadership().await.is_ok() {
+            return dispatcher.terms.expire_transfer(&partition);
         }
     }
 }

@@ -106,7 +106,9 @@ impl HubQueue {
         let mut copies = Vec::new();
         let mut names = BTreeSet::new();
         for (key, lease) in self.leases.running() {
+            // An item in transit is probably lost together with this leader.
             if lease.afterwards != Afterwards::Obsolete
+                && !self.streams.is_in_transit(lease)
                 && let Some(mut copy) = self.transferred(key, lease, boot_id)
             {
                 // The result may be lost together with this leader.
@@ -120,12 +122,12 @@ impl HubQueue {
         copies
     }
 
-    /// `None` if the worker may not have received the item. The next leader would wait for a result that never comes.
+    /// `None` if the item was not sent.
     fn transferred(&self, key: &WorkKey, lease: &Lease, boot_id: u64) -> Option<TransferredLease> {
-        if self.streams.is_in_transit(lease) {
-            return None;
-        }
         let now = self.now.uptime;
+        // An item in transit will probably arrive, but the next leader would not learn of its loss.
+        let doubted_since =
+            lease.doubted_since.or(self.streams.is_in_transit(lease).then_some(now));
         let delivery = lease.delivery.as_ref()?;
         let worker = self.streams.worker(lease.stream);
         // A new leader has seen no tokens yet, and would give a turn the longest lease.
@@ -142,7 +144,7 @@ impl HubQueue {
             lease_doublings: lease.item.earlier().lease_doublings,
             worker: worker.map(|it| it.name.clone()).unwrap_or_default(),
             stream_number: worker.map_or(0, |it| it.stream_number),
-            doubt_age: lease.doubted_since.map(|since| now.since(since)),
+            doubt_age: doubted_since.map(|since| now.since(since)),
         })
     }
 

@@ -56,10 +56,9 @@ fn ready_and_unsent_items_are_removed_before_a_leader_transfer() {
     assert!(hub.credit_notices(true).is_empty(), "its credit is free again");
 }
 
-/// The next leader must receive only the leases of items that have reached their worker. An item in transit could be
-/// lost, and the next leader would wait for its result in vain.
+/// The next leader must not send an item in transit again, but must not wait for its result for ever either.
 #[test]
-fn only_received_items_are_exported() {
+fn items_in_transit_are_exported_in_doubt() {
     let mut hub = hub();
     stream(&mut hub, 1, 10);
     for number in 1..=3 {
@@ -71,20 +70,23 @@ fn only_received_items_are_exported() {
         assert!(hub.at(0).begin_delivery(to, work(&to.key, 1), None, 10));
     }
     let leased = hub.at(0).pause_partition(|_| true);
-    let exported = |hub: &mut HubQueue| {
-        let mut exported: Vec<_> =
-            hub.at(0).export_leases(&leased, 42).iter().map(|it| it.work.key()).collect();
-        exported.sort();
-        exported
+    let in_doubt = |hub: &mut HubQueue| {
+        let exported = hub.at(0).export_leases(&leased, 42);
+        assert_eq!(exported.len(), 3);
+        let in_doubt = exported.iter().filter(|it| it.doubt_age.is_some());
+        let mut keys: Vec<_> = in_doubt.map(|it| it.work.key()).collect();
+        keys.sort();
+        keys
     };
-    assert_eq!(exported(&mut hub), []);
+    assert_eq!(in_doubt(&mut hub), [activity(1), activity(2), activity(3)]);
+    assert_eq!(hub.copy_leases(42), []);
     hub.streams.items_received(1, 1, 10);
-    assert_eq!(exported(&mut hub), [activity(2)]);
+    assert_eq!(in_doubt(&mut hub), [activity(1), activity(3)]);
     assert!(hub.has_unsettled(&leased));
     hub.streams.items_received(1, 1, 10);
     hub.streams.items_received(1, 1, 10);
     assert!(!hub.has_unsettled(&leased));
-    assert_eq!(exported(&mut hub), [activity(1), activity(2), activity(3)]);
+    assert_eq!(in_doubt(&mut hub), []);
 }
 
 /// While the completion of an entity batch is being committed, the lease of the batch is not exported. The batch can
@@ -445,19 +447,24 @@ async fn a_lost_leadership_stops_the_firing_of_timers() {
     node.stop().await;
 }
 
-/// If a leader transfer fails, the old leader sends the waiting items again.
+/// If a leader transfer fails, the old leader sends the waiting items again. The time limit of an earlier transfer
+/// must not have this effect, because the next leader would send these items too.
 #[tokio::test]
 async fn waiting_items_are_sent_after_a_failed_leader_transfer() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     leader.change_term(Some(term)).await;
     start(&dispatch).await;
-    let partition = dispatch.partitions.all()[0].clone();
-    dispatch.dispatcher.terms.begin_transfer(&partition, term);
+    let (partition, terms) = (dispatch.partitions.all()[0].clone(), &dispatch.dispatcher.terms);
+    terms.begin_transfer(&partition, term - 1);
+    terms.begin_transfer(&partition, term);
     assert!(dispatch.lease_transfer.collect_leases(&partition, term).await.is_empty());
     raise_event(&dispatch).await;
     let mut stream = open_stream(&dispatch);
+    terms.expire_transfer(&partition);
+    leader.resume_after_transfer().await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert_eq!(turns(&dispatch), (0, 0));
+    terms.expire_transfer(&partition);
     leader.resume_after_transfer().await;
     let item = next(&mut stream).await;
     dispatch.leader_client.complete_turn(1, response(&item), ()).await.expect("commits");

@@ -1,10 +1,12 @@
 //! Planned changes of leaders while workers hold work items: the workers keep their items, and no item runs twice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use durahub_proto::peer::StatusResponse;
 use durahub_proto::wire;
 use parking_lot::Mutex;
 use wire::operation_result::ResultType;
@@ -12,7 +14,7 @@ use wire::operation_result::ResultType;
 use crate::cluster::feeds::{PARTITIONS, partition_of, spread, start};
 use harness::actions::{complete, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
-use harness::wait::within_time;
+use harness::wait::{until_time, within_time};
 use harness::{Client, Program, Worker, WorkerOptions};
 
 /// Work items of a lost worker are sent again within this time: the default grace period and a margin.
@@ -148,10 +150,13 @@ async fn workers_keep_their_items_while_leaders_move() {
     holder.expect_nothing(Duration::from_millis(100)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[allow(clippy::print_stderr)]
-async fn activities_run_once_while_leaders_move() {
-    let cluster = Cluster::start_balanced().await;
+/// Runs orchestrations with three activities through these gateways while `move_leaders` runs.
+async fn check_activities_run_once(
+    cluster: &Cluster,
+    gateways: &[u64],
+    run_millis: Range<u64>,
+    move_leaders: impl AsyncFnOnce(),
+) {
     let runs = Arc::new(Mutex::new(BTreeMap::<String, usize>::new()));
     let counted = Arc::clone(&runs);
     let program = Program::new()
@@ -165,11 +170,11 @@ async fn activities_run_once_while_leaders_move() {
         })
         .activity("Count", move |input| {
             *counted.lock().entry(input.to_owned()).or_default() += 1;
-            std::thread::sleep(Duration::from_millis(fastrand::u64(..30)));
+            std::thread::sleep(Duration::from_millis(fastrand::u64(run_millis.clone())));
             Ok(String::new())
         });
-    let _workers: Vec<_> =
-        (1..=3).map(|node| program.run(&cluster.client(node), WorkerOptions::default())).collect();
+    let run_worker = |node: &u64| program.run(&cluster.client(*node), WorkerOptions::default());
+    let _workers: Vec<_> = gateways.iter().map(run_worker).collect();
     let moved = Arc::new(AtomicBool::new(false));
     let (client, over) = (cluster.client(2), Arc::clone(&moved));
     let load = tokio::spawn(async move {
@@ -182,12 +187,8 @@ async fn activities_run_once_while_leaders_move() {
         }
         ids
     });
-    let mut moves = 0;
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(10) {
-        move_all(&cluster);
-        moves += PARTITIONS;
-    }
+    until_time(CLUSTER_LIMIT, "activities run", async || runs.lock().len() >= 20).await;
+    move_leaders().await;
     moved.store(true, Ordering::Release);
     let ids = load.await.expect("the load ends");
     let client = cluster.client(1);
@@ -195,10 +196,58 @@ async fn activities_run_once_while_leaders_move() {
         assert_eq!(client.output(id).await, "done", "{id}");
     }
     let runs = runs.lock();
-    eprintln!("{} orchestrations, {} activities, {moves} moves", ids.len(), runs.len());
     assert_eq!(runs.len(), 3 * ids.len());
     let twice: Vec<_> = runs.iter().filter(|(_, count)| **count > 1).collect();
     assert!(twice.is_empty(), "of {} activities ran more than once: {twice:?}", runs.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn activities_run_once_while_leaders_move() {
+    let cluster = Cluster::start_balanced().await;
+    let move_leaders = async || {
+        let begun = Instant::now();
+        while begun.elapsed() < Duration::from_secs(10) {
+            move_all(&cluster);
+        }
+    };
+    check_activities_run_once(&cluster, &[1, 2, 3], 0..30, move_leaders).await;
+}
+
+/// Starts three nodes with one partition. Node 1 leads it, and node 2 leads the metadata group.
+async fn start_with_links() -> Cluster {
+    let options = ClusterOptions { partitions: 1, links: true, ..Default::default() };
+    let cluster = Cluster::start_with_options(options).await;
+    transfer_leader(&cluster, 0, 2);
+    transfer_leader(&cluster, 1, 1);
+    cluster
+}
+
+/// The old leader does not learn in time that the last items have arrived.
+#[tokio::test(flavor = "multi_thread")]
+async fn activities_run_once_if_their_gateway_is_slow_during_a_move() {
+    let cluster = start_with_links().await;
+    let move_leader = async || {
+        cluster.links.delay([(3, 1), (3, 2)], Duration::from_millis(300));
+        for to in [2, 1, 2, 1] {
+            transfer_leader(&cluster, 1, to);
+        }
+    };
+    check_activities_run_once(&cluster, &[2, 3], 700..800, move_leader).await;
+}
+
+/// The leader cannot reach the chosen node, so another one wins the election.
+#[tokio::test(flavor = "multi_thread")]
+async fn activities_run_once_if_the_chosen_node_does_not_take_over() {
+    let cluster = start_with_links().await;
+    let move_leader = async || {
+        cluster.links.cut([(1, 3), (3, 1)]);
+        // The command may give up before node 3 leads.
+        cluster.run_command(2, &["transfer-leader", "1", "3"]);
+        let has_moved = |status: &StatusResponse| status.groups[1].leader.is_some_and(|it| it != 1);
+        cluster.wait_for_status(2, "another node leads", has_moved).await;
+        cluster.links.heal();
+    };
+    check_activities_run_once(&cluster, &[2], 300..400, move_leader).await;
 }
 
 /// The next leader receives the leases from the old leader and is killed. All work items are sent again.
