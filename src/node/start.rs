@@ -221,7 +221,8 @@ async fn watch_health(
         ports.health.clone(),
     ));
     let data_dir = (!config.ephemeral).then(|| config.data_dir.clone());
-    tasks.spawn(ResourceMonitor::start(pressure.clone(), data_dir).await.run());
+    let monitor = ResourceMonitor::start(pressure.clone(), data_dir).await;
+    tasks.spawn(monitor.with_reserve(node.reserve_shortfall()).run());
     let rows = node.memory_of_rows();
     tasks.spawn(storage_health::watch_memory(rows, pressure.clone(), ports.health.clone()));
 }

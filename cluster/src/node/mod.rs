@@ -445,6 +445,12 @@ impl<M: 'static> Node<M> {
         move || reports.store.lock().memory_bytes
     }
 
+    /// Returns a function that says how many bytes the file `reserve` lacks. It blocks its thread.
+    pub fn reserve_shortfall(&self) -> impl Fn() -> u64 + Send + Sync + 'static {
+        let engine = Arc::clone(&self.engine);
+        move || engine.disk_space().map_or(0, |space| space.reserve_shortfall())
+    }
+
     /// Sets the handler for messages from the application on other nodes. The node uses the handler until it stops.
     pub fn set_application(&self, program: Arc<dyn ApplicationHandler>) {
         self.services.replica_changes.set_application(Some(program));

@@ -45,6 +45,8 @@ pub(crate) struct Reserve {
     folder: PathBuf,
     /// Held while the size of the file changes.
     resizing: Mutex<()>,
+    /// The size at which [`Reserve::resize`] has last aimed.
+    wanted: AtomicU64,
     /// Bytes that [`Reserve::resize`] leaves in the file on a full disk.
     kept: AtomicU64,
     /// The part of the kept bytes that batches of rows and finished compactions have taken nevertheless.
@@ -56,6 +58,7 @@ impl Reserve {
         Self {
             folder: folder.to_owned(),
             resizing: Default::default(),
+            wanted: Default::default(),
             kept: Default::default(),
             borrowed: Default::default(),
         }
@@ -69,6 +72,13 @@ impl Reserve {
     pub(crate) fn bytes(&self) -> u64 {
         let length = fs::metadata(self.path()).map_or(0, |file| file.len());
         length.min(platform::occupied_bytes(&self.path()).unwrap_or(0))
+    }
+
+    /// Bytes that the file will take from the free space at the next [`Reserve::resize`], if it can.
+    pub(crate) fn shortfall(&self) -> u64 {
+        // The length counts, because on ZFS the file never occupies space.
+        let length = fs::metadata(self.path()).map_or(0, |file| file.len());
+        self.wanted.load(Ordering::Relaxed).saturating_sub(length)
     }
 
     /// Frees the whole reserve if the disk may be too full for a start. Must be called before the start writes a file.
@@ -144,6 +154,7 @@ impl Reserve {
         let lacking = needed_free.saturating_sub(disk.free);
         let kept = wanted / 2;
         bytes = bytes.saturating_sub(lacking).max(bytes.min(kept));
+        self.wanted.store(wanted, Ordering::Relaxed);
         self.kept.store(kept, Ordering::Relaxed);
         self.borrowed.fetch_min(kept.saturating_sub(bytes), Ordering::Relaxed);
         if bytes > reserved {
@@ -211,8 +222,10 @@ mod tests {
             reserve.bytes() / MIB
         };
         assert_eq!(resized(40, |total| total), 0);
+        assert_eq!(reserve.shortfall(), 40 * MIB);
         assert_eq!(resized(40, |_| 0), 40);
         reserve.lend(5 * MIB).unwrap();
+        assert_eq!(reserve.shortfall(), 5 * MIB);
         assert_eq!(resized(40, |total| total), 35);
         assert_eq!(resized(0, |_| 0), 16);
 

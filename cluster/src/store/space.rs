@@ -89,6 +89,9 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Bytes that background work may use, so that the node still accepts new work. 0 before the reserve has its size.
     fn spare_bytes(&self) -> u64;
 
+    /// See [`Reserve::shortfall`](super::reserve::Reserve::shortfall).
+    fn reserve_shortfall(&self) -> u64;
+
     /// Creates a file without a name. Its space is free again when it is dropped, or when the process ends.
     fn scratch_file(&self) -> io::Result<File>;
 

@@ -98,6 +98,8 @@ struct ResourceState {
     watermarks: Watermarks,
     level: Level,
     capacity: Capacity,
+    /// The part of the free bytes that the file `reserve` is about to take.
+    reserve_shortfall: u64,
 }
 
 impl Pressure {
@@ -123,6 +125,11 @@ impl Pressure {
     /// Sets the watermarks of a resource. They apply from the next measurement.
     pub fn set_watermarks(&self, source: ResourceKind, watermarks: Watermarks) {
         self.0.resources.lock()[source as usize].watermarks = watermarks;
+    }
+
+    /// Sets how many bytes the file `reserve` lacks. They count from the next measurement.
+    fn set_reserve_shortfall(&self, bytes: u64) {
+        self.0.resources.lock()[ResourceKind::Disk as usize].reserve_shortfall = bytes;
     }
 
     fn watermarks(&self, source: ResourceKind) -> Watermarks {
@@ -195,7 +202,7 @@ impl Pressure {
             let mut resources = self.0.resources.lock();
             let state = &mut resources[source as usize];
             let before = *state;
-            state.level = state.watermarks.level_for(capacity, before.level);
+            state.level = before.next_level(capacity);
             state.capacity = capacity;
             let now = *state;
             (before, now, resources.iter().map(|state| state.level).max().unwrap_or_default())
@@ -223,9 +230,18 @@ impl Default for Pressure {
 }
 
 impl ResourceState {
+    /// A compaction or a shorter log frees space a moment before the reserve takes it back. New work in each such moment
+    /// would use up the reserve. So a shortage ends only if the space suffices for the reserve too.
+    fn next_level(&self, capacity: Capacity) -> Level {
+        let level = self.watermarks.level_for(capacity, self.level);
+        let free = capacity.free.saturating_sub(self.reserve_shortfall);
+        let with_reserve = self.watermarks.level_for(Capacity { free, ..capacity }, self.level);
+        level.max(with_reserve.min(self.level).min(Level::Low))
+    }
+
     /// Describes the shortage of a resource for an error message: free bytes, setting, and what to do.
     fn explain(&self, source: ResourceKind) -> String {
-        let ResourceState { watermarks, level, capacity } = *self;
+        let ResourceState { watermarks, level, capacity, .. } = *self;
         let Capacity { free, total } = capacity;
         let (watermark, setting, refused) = match level {
             Level::Critical => (
@@ -279,6 +295,22 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn an_incomplete_reserve_prolongs_a_shortage_and_begins_none() {
+        // The watermarks of this disk are 100 and 40 MiB.
+        let pressure = Pressure::new();
+        let level = |free: u64, shortfall: u64| {
+            pressure.set_reserve_shortfall(shortfall * MIB);
+            pressure.update(ResourceKind::Disk, Capacity { free: free * MIB, total: 1000 * MIB });
+            *pressure.level().borrow()
+        };
+        assert_eq!(level(200, 190), Level::Normal, "a running copy has borrowed the reserve");
+        assert_eq!(level(30, 190), Level::Critical);
+        assert_eq!(level(200, 190), Level::Low);
+        assert_eq!(level(200, 90), Level::Low);
+        assert_eq!(level(200, 70), Level::Normal);
+    }
 
     #[test]
     fn refusals_name_the_short_resource_and_end_when_enough_is_free() {

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::poll_interval::{MAX_PAUSE, pause};
@@ -13,6 +14,7 @@ pub struct ResourceMonitor {
     pressure: Pressure,
     /// The data folder. `None` for a node that stores nothing on disk.
     folder: Option<PathBuf>,
+    reserve_shortfall: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Resources whose last measurement failed. Only the first failure in a row is logged.
     has_failed: [bool; ResourceKind::COUNT],
     /// Time until the next measurement.
@@ -26,11 +28,17 @@ impl ResourceMonitor {
         let mut monitor = ResourceMonitor {
             pressure,
             folder,
+            reserve_shortfall: Arc::new(|| 0),
             has_failed: [false; ResourceKind::COUNT],
             pause: MAX_PAUSE,
         };
         monitor.measure().await;
         monitor
+    }
+
+    /// `shortfall` returns how many bytes the file `reserve` lacks.
+    pub(crate) fn with_reserve(self, shortfall: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
+        ResourceMonitor { reserve_shortfall: Arc::new(shortfall), ..self }
     }
 
     /// Measures periodically until the future is dropped.
@@ -43,13 +51,17 @@ impl ResourceMonitor {
 
     async fn measure(&mut self) {
         let (folder, budget) = (self.folder.clone(), self.pressure.memory_budget());
+        let reserve_shortfall = Arc::clone(&self.reserve_shortfall);
         // The measurement runs on a blocking thread, because a call to a network file system can take a long time.
         let measurement = tokio::task::spawn_blocking(move || {
+            // In this order, a reserve that grows meanwhile counts twice, and is never overlooked.
+            let shortfall = reserve_shortfall();
             let disk = folder.map(|folder| (ResourceKind::Disk, disk::capacity(&folder)));
             let memory = budget.map(|budget| (ResourceKind::Memory, memory::capacity(budget)));
-            [disk, memory]
+            (shortfall, [disk, memory])
         });
-        let Ok(measured) = measurement.await else { return };
+        let Ok((shortfall, measured)) = measurement.await else { return };
+        self.pressure.set_reserve_shortfall(shortfall);
         self.pause = match &measured[0] {
             Some((source, Ok(disk))) => pause(*disk, &self.pressure.watermarks(*source)),
             _ => MAX_PAUSE,

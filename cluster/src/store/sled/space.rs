@@ -209,6 +209,10 @@ impl DiskSpace for SledEngine {
         self.writable_bytes(disk).saturating_sub(self.space.spare_floor.load(Ordering::Relaxed))
     }
 
+    fn reserve_shortfall(&self) -> u64 {
+        self.reserve.shortfall()
+    }
+
     fn scratch_file(&self) -> io::Result<File> {
         self.reserve.scratch_file()
     }

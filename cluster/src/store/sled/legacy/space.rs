@@ -152,6 +152,10 @@ impl DiskSpace for SharedEngine {
         self.engine.spare_bytes()
     }
 
+    fn reserve_shortfall(&self) -> u64 {
+        self.engine.reserve_shortfall()
+    }
+
     fn scratch_file(&self) -> io::Result<File> {
         self.engine.scratch_file()
     }
