@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use crate::dispatch::queue::LeaseId;
 use crate::partition::state_machine::Partition;
 
-/// Time limit for a leader transfer. If the old leader still leads after this time, the transfer has failed. Leases
-/// that the next leader has received are valid only if its term begins within this time.
+/// Time limit for a leader transfer. If Raft still confirms the old leader after this time, the transfer has failed.
+/// Leases that the next leader has received are valid only if its term begins within this time.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A copy of leases is valid for this time. Gateways repeat a completion for longer, so a failover within this time loses
@@ -173,8 +173,7 @@ impl LeaderTerms {
             && transfer_term.compare_exchange(term, 0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
-    /// Returns a `Notify` that is notified when the time limit for a leader transfer is over. If this node still leads
-    /// the partition at that time, the transfer has failed.
+    /// Returns a `Notify` that is notified when a leader transfer expires.
     pub(crate) fn transfer_due(&self, partition: &Partition) -> &Notify {
         &self.state(partition).transfer_due
     }

@@ -126,6 +126,7 @@ pub(super) fn send_transferred_copy(
     mut copy: TakeOver,
 ) {
     copy.leases.retain(|lease| work_of(lease).is_some_and(|it| !matches!(it, LeasedWork::Turn(_))));
+    copy.leases.sort_by_key(|lease| std::cmp::Reverse(lease.age_ms));
     copy.leases.iter_mut().for_each(|lease| lease.in_doubt = true);
     send_copy(dispatcher, partition, copy);
 }

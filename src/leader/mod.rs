@@ -208,8 +208,7 @@ impl PartitionLeader {
                     }
                     self.change_term(term).await;
                 }
-                // The time limit for a leader transfer is over. If this node still leads the partition, the transfer
-                // has failed.
+                // If this node still leads the partition, the transfer may have failed.
                 () = dispatcher.terms.transfer_due(&self.partition).notified() => {
                     self.resume_after_transfer().await;
                 }

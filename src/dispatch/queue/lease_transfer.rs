@@ -125,14 +125,21 @@ impl HubQueue {
     /// `None` if the item was not sent.
     fn transferred(&self, key: &WorkKey, lease: &Lease, boot_id: u64) -> Option<TransferredLease> {
         let now = self.now.uptime;
-        // An item in transit will probably arrive, but the next leader would not learn of its loss.
-        let doubted_since =
-            lease.doubted_since.or(self.streams.is_in_transit(lease).then_some(now));
         let delivery = lease.delivery.as_ref()?;
         let worker = self.streams.worker(lease.stream);
         // A new leader has seen no tokens yet, and would give a turn the longest lease.
-        let latest_end =
+        let mut latest_end =
             if key.kind() == WorkKind::Turn { lease.expires() } else { lease.latest_end };
+        let mut doubted_since = lease.doubted_since;
+        // An item in transit will probably arrive, but the next leader would not learn of its loss.
+        if self.streams.is_in_transit(lease) {
+            doubted_since.get_or_insert(now);
+            // The lease of an activity replaces the time at which it is overdue, and may last for days.
+            if self.rules.activity_lease(key.kind(), lease.item.name()).is_some() {
+                let limit = now + self.rules.times.live_worker;
+                latest_end = Some(latest_end.map_or(limit, |end| end.min(limit)));
+            }
+        }
         Some(TransferredLease {
             work: delivery.work.clone(),
             original: delivery.original.unwrap_or((boot_id, lease.id)),

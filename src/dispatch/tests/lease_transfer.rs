@@ -89,6 +89,20 @@ fn items_in_transit_are_exported_in_doubt() {
     assert_eq!(in_doubt(&mut hub), []);
 }
 
+#[test]
+fn a_lost_item_in_transit_does_not_wait_for_a_long_lease() {
+    let times = LeaseTimes { activity: Some(Duration::from_secs(86_400)), ..times() };
+    let (mut old, mut next) = (HubQueue::new(times), HubQueue::new(times));
+    stream(&mut old, 1, 10);
+    old.mark_ready(activity(1), class(), WallTime(0));
+    assert_eq!(lease_next_item(&mut old, 0, 7, 1), Some((activity(1), true)));
+    let leased = old.at(0).pause_partition(|_| true);
+    let exported = old.at(0).export_leases(&leased, 42).remove(0);
+    stream(&mut next, 1, 10);
+    next.at(0).import_lease(100, class(), WallTime(0), exported);
+    assert_eq!(next.deadline(), Some(600 * SECOND));
+}
+
 /// While the completion of an entity batch is being committed, the lease of the batch is not exported. The batch can
 /// still fail as a whole, and then the next leader must send its operations again.
 #[test]
