@@ -76,9 +76,7 @@ impl Reserve {
 
     /// Bytes that the file will take from the free space at the next [`Reserve::resize`], if it can.
     pub(crate) fn shortfall(&self) -> u64 {
-        // The length counts, because on ZFS the file never occupies space.
-        let length = fs::metadata(self.path()).map_or(0, |file| file.len());
-        self.wanted.load(Ordering::Relaxed).saturating_sub(length)
+        self.wanted.load(Ordering::Relaxed).saturating_sub(self.bytes())
     }
 
     /// Frees the whole reserve if the disk may be too full for a start. Must be called before the start writes a file.
@@ -158,7 +156,9 @@ impl Reserve {
         self.kept.store(kept, Ordering::Relaxed);
         self.borrowed.fetch_min(kept.saturating_sub(bytes), Ordering::Relaxed);
         if bytes > reserved {
+            // A file that cannot grow takes no free space.
             enlarge(&self.path(), reserved, bytes, platform::allocate)
+                .inspect_err(|_| self.wanted.store(reserved, Ordering::Relaxed))
         } else if bytes < reserved {
             open_with_length(&self.path(), bytes).map(drop)
         } else {

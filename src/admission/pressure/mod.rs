@@ -7,7 +7,7 @@
 //!   completions from workers, messages between instances, reads, and everything that ends or deletes instances.
 //!
 //! A level ends only when a little more space is free than at its beginning ([`level`]). Otherwise the level would
-//! change too often.
+//! change too often. The level `Low` of the disk also lasts until the file `reserve` fits.
 //!
 //! The highest level of all resources applies. [`disk`] measures the file system of the data folder. [`memory`]
 //! measures the memory of this process. A lack of memory causes at most the level `Low`, because at `Critical` the node
@@ -241,7 +241,7 @@ impl ResourceState {
 
     /// Describes the shortage of a resource for an error message: free bytes, setting, and what to do.
     fn explain(&self, source: ResourceKind) -> String {
-        let ResourceState { watermarks, level, capacity, .. } = *self;
+        let ResourceState { watermarks, level, capacity, reserve_shortfall } = *self;
         let Capacity { free, total } = capacity;
         let (watermark, setting, refused) = match level {
             Level::Critical => (
@@ -251,9 +251,13 @@ impl ResourceState {
             ),
             _ => (watermarks.low_bytes(capacity), "low_free", "new instances and new task hubs"),
         };
+        let for_reserve = match free >= watermark && reserve_shortfall > 0 {
+            true => format!(" (the file `reserve` needs {reserve_shortfall} more)"),
+            false => String::new(),
+        };
         match source {
             ResourceKind::Disk => format!(
-                "disk space: {free} bytes are free, and below {watermark} (storage.{setting}) the node \
+                "disk space: {free} bytes are free{for_reserve}, and below {watermark} (storage.{setting}) the node \
                  refuses {refused}; free disk space for its data directory or purge ended instances"
             ),
             ResourceKind::Memory => format!(
@@ -309,6 +313,8 @@ mod tests {
         assert_eq!(level(30, 190), Level::Critical);
         assert_eq!(level(200, 190), Level::Low);
         assert_eq!(level(200, 90), Level::Low);
+        let reason = pressure.admit(AdmissionClass::NewWork).unwrap_err().reason;
+        assert!(reason.contains("free (the file `reserve` needs 94371840 more)"), "{reason}");
         assert_eq!(level(200, 70), Level::Normal);
     }
 
