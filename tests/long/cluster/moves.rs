@@ -14,7 +14,7 @@ use wire::operation_result::ResultType;
 use crate::cluster::feeds::{PARTITIONS, partition_of, spread, start};
 use harness::actions::{complete, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
-use harness::wait::{until_time, within_time};
+use harness::wait::{blocking, until_time, within_time};
 use harness::{Client, Program, Worker, WorkerOptions};
 
 /// Work items of a lost worker are sent again within this time: the default grace period and a margin.
@@ -40,8 +40,10 @@ fn manual_worker() -> WorkerOptions {
 /// Moves the leader of every partition to another node.
 pub(crate) fn move_all(cluster: &Cluster) {
     for partition in 1..=PARTITIONS as usize {
-        let leader = cluster.leader(1, partition).expect("a leader");
-        transfer_leader(cluster, partition, leader % 3 + 1);
+        // The controller balances the leaders meanwhile, and a partition has none during such a move.
+        let has_leader = |status: &StatusResponse| status.groups[partition].leader.is_some();
+        let status = blocking(cluster.wait_for_status(1, "the partition has a leader", has_leader));
+        transfer_leader(cluster, partition, status.groups[partition].leader() % 3 + 1);
     }
 }
 
