@@ -15,7 +15,7 @@ use durahub_cluster::{GroupId, PeerClient};
 use durahub_proto::peer::{Lease, RunTimes, TakeOver, WorkerAnswers, WorkerProgress, gateway_item};
 
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::dispatch::lease_transfer::encode_lease;
+use crate::dispatch::lease_encoding::encode_lease;
 use crate::dispatch::queue::time::{duration, nanos};
 use crate::dispatch::queue::token::{CompletionToken, LeasedWork};
 use crate::dispatch::queue::{HubQueue, TransferredLease};

@@ -41,7 +41,7 @@
 //! - [`deadlines`], [`timeouts`]: ends expired leases; fails slow activities, and sends probes;
 //! - [`idle`]: whether a server for tests may skip time;
 //! - [`completion`]: commits results, and sends the next turn meanwhile;
-//! - [`lease_transfer`], [`lease_copies`]: leases for the next leader;
+//! - [`lease_encoding`], [`lease_copies`], [`lease_transfer`]: leases for the next leader;
 //! - [`streams`]: worker streams and the channels between gateways and leaders;
 //! - [`requests`]: requests between nodes;
 //! - [`interface`]: what the other modules of the node may ask of [`Dispatch`].
@@ -60,6 +60,7 @@ pub(crate) mod idle;
 mod interface;
 pub(crate) mod leader_terms;
 mod lease_copies;
+mod lease_encoding;
 pub(crate) mod lease_transfer;
 pub(crate) mod limits;
 pub(crate) mod outgoing_item;
