@@ -446,6 +446,7 @@ impl<M: 'static> Node<M> {
     }
 
     /// Returns a function that says how many bytes the file `reserve` lacks. It blocks its thread.
+    #[doc(hidden)]
     pub fn reserve_shortfall(&self) -> impl Fn() -> u64 + Send + Sync + 'static {
         let engine = Arc::clone(&self.engine);
         move || engine.disk_space().map_or(0, |space| space.reserve_shortfall())
