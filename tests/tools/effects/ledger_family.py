@@ -25,7 +25,8 @@ CHANGES = ("continues", "startsOver", "handlerRunsAgain")
 # The number of commands after the end of the faults, and the number of passes of one command that change something.
 COMMANDS_MAX = 4
 PASSES_MAX = 20
-# What a run with enough programs must have seen. A reason counts only when the checker has confirmed it.
+# What the programs with a plot must have shown. A reason counts only when the checker has confirmed it.
+# The other programs do not count: with a lucky timing, they would hide that a plot no longer leads to its row.
 IMPORTANT = [
     *("family_shipped", "family_left", "running_parent_continues", "refused_purge_of_due_child"),
     *(f"treatment_{it}" for it in (*CHANGES, "waits", "continuesAfterChildren")),
@@ -38,12 +39,13 @@ class FamilyCase(LedgerCase):
     def __init__(self, seed, hub, folder, has_retries):
         super().__init__(f"{seed}f", hub, folder, has_retries)
         self.number, self.programs = seed // 2, Programs(self.random)
+        self.has_plot = self.number % 2 == 0
         self.is_approved, self.approved_executions = False, set()
         self.last_summary = None
 
     def run(self):
         self.set_up()
-        if self.number % 2 == 0:
+        if self.has_plot:
             PLOTS[self.number // 2 % len(PLOTS)](self)
         else:
             self.start_order(self.programs.random_order(), self.random_fault())
@@ -149,6 +151,29 @@ class FamilyCase(LedgerCase):
         children = [leaf("insured", "inspect"), leaf(self.random.choice(["insured", "uninsured"]), "approval")]
         self.start_order(self.programs.part("insured", [children], "first"), "outage")
         self.settle()
+
+    def parent_terminated_alone(self):
+        """The termination does not reach the failed child, which stays only because of its parent."""
+        failing = self.programs.leaf("uninsured", "inspect")
+        parent = self.programs.part("uninsured", [[failing, self.programs.step("approval")]], "all")
+        self.start_order(self.programs.fan_out(parent))
+        self.wait_for(failing, "failed")
+        self.send_stop(parent, "/terminate", {"output": STOP_REASON, "recursive": False})
+        self.settle()
+        self.repair_and_review()
+
+    def slow_refund(self):
+        """The order has failed without waiting for the refund of a child. The repair must wait for it, however long it takes."""
+        children = [self.programs.leaf(it, "inspect") for it in ("insured", "uninsured")]
+        self.start_order(self.programs.part("uninsured", [children], "first"), "outage")
+        self.settle()
+        self.hub.send("POST", "/limits/activity/refund/pause")
+        self.end_faults()
+        options = {"startOver": True}
+        for _ in range(2):
+            self.make_pass(self.top, options)
+        self.hub.send("DELETE", "/limits/activity/refund")
+        self.repair_and_review()
 
     def wait_for(self, part, status):
         instance = self.id_of(part)
@@ -312,10 +337,12 @@ class FamilyCase(LedgerCase):
     # The colleagues of the operator.
 
     def stop_part(self, part):
-        instance = self.id_of(part)
         cancel = "/cancel", {"reason": STOP_REASON, "graceMilliseconds": self.random.choice([0, 3_600_000])}
         terminate = "/terminate", {"output": STOP_REASON, "recursive": self.random.random() < 0.5}
-        path, body = self.random.choice([cancel, terminate])
+        self.send_stop(part, *self.random.choice([cancel, terminate]))
+
+    def send_stop(self, part, path, body):
+        instance = self.id_of(part)
         self.checker.stopped.add(instance)
         before = self.hub.find(instance)
         with contextlib.suppress(Refused):
@@ -386,9 +413,15 @@ PLOTS = [
     FamilyCase.purged_child,
     FamilyCase.waived_handler,
     FamilyCase.cancelled_sibling,
+    FamilyCase.parent_terminated_alone,
+    FamilyCase.slow_refund,
 ]
 
 
-def never_seen(actions, program_count):
-    """Returns the important things that no program has shown. A short run lacks some plots, and so needs none."""
-    return [it for it in IMPORTANT if not actions[it]] if program_count >= 4 * len(PLOTS) else []
+def never_seen(plots):
+    """Returns the important things that no plot has shown. `plots` has the actions of each program with a plot.
+
+    A run must be long enough to have each plot twice. A shorter one needs none of these things.
+    """
+    seen = set().union(*plots)
+    return [it for it in IMPORTANT if it not in seen] if len(plots) >= 2 * len(PLOTS) else []

@@ -119,9 +119,10 @@ async fn cancels_provider() {
     run_programs("cancels", provider_worker(), 48..72).await;
 }
 
+/// These seeds run each plot of `ledger_family.py` twice. With fewer, the script would not check what the plots have shown.
 #[tokio::test(flavor = "multi_thread")]
 async fn ledger() {
-    run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..80).await;
+    run_with_sdk("ledger", Sdk::python(), "ledger_worker.py", 0..96).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

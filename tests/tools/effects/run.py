@@ -78,7 +78,7 @@ def main():
         hub.send("PUT", "")
         hubs.put(hub)
         arguments += [nodes[(number + 1) % len(nodes)][0], hub.name]
-    actions = Counter()
+    actions, plots = Counter(), []
 
     def run_case(seed, new_case):
         hub = hubs.get()
@@ -86,7 +86,10 @@ def main():
         case = new_case(seed, hub, folder, has_retries)
         try:
             case.run()
-            actions.update(words[1] for words in case.lines() if words[0] == ">")
+            seen = [words[1] for words in case.lines() if words[0] == ">"]
+            actions.update(seen)
+            if isinstance(case, FamilyCase) and case.has_plot:
+                plots.append(seen)
             return True
         except Exception as error:
             problem = str(error) if isinstance(error, Violation) else traceback.format_exc()
@@ -111,7 +114,7 @@ def main():
     if kind in IMPORTANT:
         missing = [it for it in IMPORTANT[kind] if not actions[it] and len(seeds) >= LONG_RUN_SEEDS]
     else:
-        missing = never_seen(actions, len(families))
+        missing = never_seen(plots)
     if missing:
         print(f"NO PROGRAM HAS SHOWN: {missing}")
     return passed == len(cases) and not missing
