@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 static FINISHED_SYNCS: AtomicU64 = AtomicU64::new(0);
@@ -20,6 +21,14 @@ pub fn spawn_blocking<T: Send + 'static>(
         });
     }
     tokio::task::spawn_blocking(function)
+}
+
+/// Runs a function that waits for long. If the runtime has several threads, another one takes over the tasks of this one.
+pub(crate) fn block_in_place<T>(function: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(function),
+        _ => function(),
+    }
 }
 
 /// Syncs the content and the length of a file.

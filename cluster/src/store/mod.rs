@@ -9,6 +9,7 @@
 //! - [`state`]: the state rows of one group, their snapshots and their deletion;
 //! - [`replica_record`]: whether a node has a replica of a group, and the state of this replica;
 //! - [`keys`]: all stored keys;
+//! - [`slow_reads`]: lets other tasks run while a reader waits for the disk;
 //! - [`stall`]: tells a stuck disk from a slow one;
 //! - [`space`] and [`reserve`]: keep the disk from filling up;
 //! - [`backoff`]: delays the next attempt of a failed move or merge.
@@ -32,6 +33,7 @@ pub(crate) mod replica_record;
 pub(crate) mod reserve;
 pub(crate) mod segments;
 pub(crate) mod sled;
+mod slow_reads;
 pub(crate) mod space;
 mod stall;
 pub(crate) mod state;

@@ -50,6 +50,7 @@ use self::table::Table;
 use super::cold::{self, COLD_FOLDER, ColdTier};
 use super::disk::{DATABASE_FOLDER, DatabaseOptions};
 use super::reserve::Reserve;
+use super::slow_reads::lock_for_reading;
 use super::space::DiskSpace;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, check_limits, closed, keys};
 
@@ -162,12 +163,13 @@ impl Shard {
     }
 
     fn with_database<T>(&self, f: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
-        f(self.database.read().as_deref().ok_or_else(closed)?)
+        f(lock_for_reading(&self.database).as_deref().ok_or_else(closed)?)
     }
 
     /// The size of the database, if it has this sharing.
     fn file_bytes_if(&self, sharing: Sharing) -> Option<u64> {
-        self.database.read().as_ref().filter(|it| it.sharing == sharing).map(|it| it.size())
+        let database = lock_for_reading(&self.database);
+        database.as_ref().filter(|it| it.sharing == sharing).map(|it| it.size())
     }
 }
 

@@ -6,8 +6,9 @@ use std::ops::ControlFlow;
 use super::compaction::CopyOptions;
 use super::*;
 use crate::store::reserve::Disk;
+use crate::store::slow_reads::tests::heartbeat_runs_during;
 use crate::store::space::{RowTotals, Urgency};
-use crate::wait::{blocking, until};
+use crate::wait::{blocking, received, until};
 
 pub(super) const STATE: KeySpace = KeySpace::State(1);
 pub(super) const UNBOUNDED: CopyOptions =
@@ -222,4 +223,25 @@ fn close_ends_a_scan_that_reads_other_rows() {
     });
     assert_eq!(scanned.unwrap_err().to_string(), closed().to_string());
     closing.unwrap().join().unwrap();
+}
+
+#[test]
+fn heartbeat_passes_a_reader_that_waits_for_the_last_round_of_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    assert!(heartbeat_runs_during(move |has_run| {
+        let (sender, blocked) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let (folders, make_room) = (engine.folders.lock(), |_| Ok(()));
+                let _copy =
+                    engine.copy_shard(&folders, STATE.shard(), UNBOUNDED, &make_room).unwrap();
+                sender.send(()).unwrap();
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+                runtime.unwrap().block_on(until("the heartbeat has run", async || has_run()));
+            });
+            received("the copy blocks the shard", &blocked);
+            engine.get(STATE, b"a").unwrap();
+        });
+    }));
 }

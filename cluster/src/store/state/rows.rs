@@ -32,8 +32,10 @@ use super::read_cache::ReadCache;
 use super::stored::StoredRows;
 use super::verify::verify;
 use super::view::{BufferedRows, ScanBudget};
+use crate::host::block_in_place;
 use crate::machine::{Changes, NO_ROWS, Rows};
 use crate::store::cold::ColdGroup;
+use crate::store::slow_reads::{lock_for_reading, lock_for_writing};
 use crate::store::space::{begin_write, begin_write_blocking};
 use crate::store::stall::run_unless_stuck;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, closed, keys};
@@ -136,7 +138,7 @@ impl StateRows {
     /// Calls `f` with a consistent view of the rows. Writers wait until `f` returns. `f` must not start another read,
     /// because a waiting writer would cause a deadlock. If the replica was removed, `f` gets no rows.
     pub(crate) fn read<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> T {
-        match &*self.buffer.read() {
+        match &*lock_for_reading(&self.buffer) {
             Some(buffer) => {
                 f(&BufferedRows { rows: self, buffer, has_met_damage: None, budget: None })
             }
@@ -189,8 +191,9 @@ impl StateRows {
         budget: Option<&ScanBudget>,
         f: impl FnOnce(&dyn Rows) -> T,
     ) -> Option<T> {
+        let try_lock = || self.buffer.try_read_for(LOCK_WAIT);
         while !self.is_replacing.load(Ordering::Acquire) {
-            if let Some(buffer) = self.buffer.try_read_for(LOCK_WAIT) {
+            if let Some(buffer) = try_lock().or_else(|| block_in_place(try_lock)) {
                 return Some(f(&BufferedRows {
                     rows: self,
                     buffer: buffer.as_ref()?,
@@ -227,7 +230,7 @@ impl StateRows {
     /// rows. After a crash, either both are present or none.
     pub(crate) fn write(&self, changes: Changes, applied: Vec<u8>) {
         // After the removal of a replica, one of its tasks may still apply commands. Their changes are ignored.
-        let Some(buffer) = &mut *self.buffer.write() else { return };
+        let Some(buffer) = &mut *lock_for_writing(&self.buffer) else { return };
         let cold = self.engine.cold(self.space);
         for (key, value) in changes {
             buffer.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -249,7 +252,7 @@ impl StateRows {
 
     /// Whether the writer must flush the buffer before its next write.
     pub(crate) fn is_buffer_full(&self) -> bool {
-        self.buffer.read().as_ref().is_some_and(WriteBuffer::is_full)
+        lock_for_reading(&self.buffer).as_ref().is_some_and(WriteBuffer::is_full)
     }
 
     /// Whether the buffer contains changes. Returns false instead of waiting for a lock.

@@ -10,6 +10,7 @@ use super::overlay::scan_under;
 use super::packing::{INLINE_LIMIT, is_chunked};
 use super::rows::{StateRows, WriteBuffer};
 use crate::machine::Rows;
+use crate::store::slow_reads::ReadTimer;
 use crate::store::{RowVisitor, is_damaged, keys};
 
 pub(super) struct BufferedRows<'a> {
@@ -67,7 +68,9 @@ impl BufferedRows<'_> {
         // The scan looks one row beyond `to`, because that row ends the empty range.
         let (mut first, start) = (None, keys::row(from));
         let limit = self.end_of_look_ahead(&start, to);
+        let mut timer = ReadTimer::start();
         let scanned = self.scan_within_budget(start, &limit, &mut |key, stored| {
+            timer.count();
             let key = &key[1..];
             first.get_or_insert_with(|| key.to_vec());
             if key >= to {
@@ -79,6 +82,7 @@ impl BufferedRows<'_> {
             }
             rows.visit_stored(key, stored, visit)
         })?;
+        timer.count();
         let end = first.as_deref().or_else(|| limit.strip_prefix(&[keys::ROW])).unwrap_or(&[0xff]);
         if scanned.is_continue() && to <= end {
             read_cache.lock().add_empty_range(from, end);
@@ -119,7 +123,10 @@ impl Rows for BufferedRows<'_> {
         if let Some(value) = changes.get(key).cloned().or_else(|| read_cache.lock().get(key)) {
             return value;
         }
-        self.report_fault(self.rows.get_stored(key).inspect(|value| {
+        let mut timer = ReadTimer::start();
+        let stored = self.rows.get_stored(key);
+        timer.count();
+        self.report_fault(stored.inspect(|value| {
             if value.as_ref().is_none_or(|value| value.len() <= INLINE_LIMIT) {
                 read_cache.lock().add_value(key, value.clone());
             }
