@@ -56,7 +56,7 @@ impl Partition {
         self.sequence += 1 << 16;
         let stamp =
             Stamp { now: self.sequence as i64, seed: self.sequence, sequence: self.sequence };
-        let applied = apply(&self.rows, stamp, &command.into_bytes());
+        let applied = apply(&self.rows, stamp, stamp.now, &command.into_bytes());
         for (key, value) in applied.changes {
             match value {
                 Some(value) => self.rows.insert(key, value),

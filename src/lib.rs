@@ -25,11 +25,6 @@
 //!
 //! The package `durahub_cluster` contains replication, storage and the connections between nodes.
 //! `tests/server/architecture/mod.rs` checks which module may use which others.
-//!
-//! # Compatibility
-//!
-//! A program that compiles with one release also compiles with the next one, if it follows the rules in
-//! `docs/upgrades.md#rust-programs`. Hidden items carry no promise.
 
 // The futures of gRPC calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]

@@ -27,7 +27,7 @@ struct BoundedRows;
 impl StateMachine for BoundedRows {
     type Effect = ();
 
-    fn apply(&self, _: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<()> {
+    fn apply(&self, _: &dyn Rows, stamp: Stamp, _: i64, command: &Bytes) -> ApplyOutcome<()> {
         let key = (stamp.seed % 100_000).to_be_bytes().to_vec();
         ApplyOutcome {
             changes: Changes::from([(key, Some(command.clone()))]),

@@ -18,7 +18,6 @@ static WAS_CALLED: AtomicBool = AtomicBool::new(false);
 static FINISHED_SYNCS: AtomicU64 = AtomicU64::new(0);
 
 /// How many of sled's syncs have ended in this process.
-#[doc(hidden)]
 pub fn finished_syncs() -> u64 {
     FINISHED_SYNCS.load(Ordering::Relaxed)
 }

@@ -9,7 +9,6 @@ pub fn is_in_effect() -> bool {
 }
 
 /// Always 0, because this package does not see the syncs.
-#[doc(hidden)]
 pub fn finished_syncs() -> u64 {
     0
 }

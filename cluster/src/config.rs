@@ -126,25 +126,18 @@ pub struct Options {
     /// Hook that the node calls when the disk fails or stored data is corrupt. The default hook ends the process.
     pub fault: FaultHook,
     /// Receives the progress of the start.
-    #[doc(hidden)]
     pub check_progress: Arc<CheckProgress>,
     /// Whether the controller moves the leaders away from a node that is far slower than its peers.
-    #[doc(hidden)]
     pub avoids_slow_nodes: bool,
     /// Whether the logs keep their entries until the program has archived them.
-    #[doc(hidden)]
     pub archives_logs: bool,
     /// Usual time until the program archives an entry.
-    #[doc(hidden)]
     pub archive_interval: Duration,
     /// The first bytes of the keys whose rows move from the database to cold files. If there are none, no row moves.
-    #[doc(hidden)]
     pub cold_tables: &'static [u8],
     /// Growth of a database after which its rows move. Tests lower it.
-    #[doc(hidden)]
     pub cold_move_bytes: u64,
     /// Number of cold files that the node keeps open.
-    #[doc(hidden)]
     pub open_cold_files: usize,
 }
 
@@ -213,8 +206,6 @@ pub(crate) fn validate(config: &NodeConfig) -> Result<(), StartError> {
     }
     Ok(())
 }
-
-pub use self::BatchSizes as BatchLimits;
 
 /// Limits of the log entries and of the proposals of one Raft group.
 #[derive(Clone, Debug)]

@@ -43,7 +43,6 @@ pub enum Error {
 
 impl Error {
     /// Other nodes recognize this text, and some workers repeat it in their answers.
-    #[doc(hidden)]
     pub const DAMAGED_READ: &str = "the read needs damaged data; see docs/recovery.md#damaged-data";
 
     /// Creates an [`Error::Unavailable`] with the text of another error as its reason.
@@ -56,7 +55,6 @@ impl Error {
     }
 
     /// Whether a query has failed because it needs a damaged cold file.
-    #[doc(hidden)]
     pub fn is_damaged_read(&self) -> bool {
         matches!(self, Self::Unavailable(reason) if reason == Self::DAMAGED_READ)
     }

@@ -29,18 +29,6 @@
 //!
 //! sled panics in some situations in which other databases return an error. Therefore a process that runs a node should
 //! install a panic hook that ends the process.
-//!
-//! # Compatibility
-//!
-//! A program that compiles with one release also compiles with the next one, by these rules:
-//!
-//! 1. Paths, fields, signatures and implemented traits stay.
-//! 2. Enums may gain variants, and structs that implement `Default` may gain fields, if rule 1 still holds. So write
-//!    `..Default::default()` in a literal, `..` in a pattern, and an arm `_` in a `match`.
-//! 3. A struct with only public fields and without `Default` gains no fields. A trait gains only provided methods, so
-//!    new RPCs go into new services.
-//! 4. New items are `pub(crate)` or `#[doc(hidden)]`, except for those of protocols and metrics. Hidden items carry no
-//!    promise.
 
 pub mod admin;
 pub mod admission;
@@ -53,7 +41,6 @@ pub mod metrics;
 pub mod node;
 pub mod partition;
 pub mod placement;
-#[doc(hidden)]
 pub mod platform;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -81,6 +68,5 @@ pub use partition::Partition;
 pub use peer::application::{ApplicationHandler, MessageChannel, PeerClient};
 pub use raft::group::Progress;
 pub use raft::leadership::Leadership;
-#[doc(hidden)]
 pub use store::state::progress::CheckProgress;
 pub use store::{FAULT_EXIT_CODE, FaultHook};

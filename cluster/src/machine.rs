@@ -97,24 +97,18 @@ pub trait StateMachine: Send + Sync + 'static {
     const COMMAND_SET: u32 = 0;
 
     /// The command set of the oldest version that may share a cluster with this one.
-    #[doc(hidden)]
     const BASELINE_COMMAND_SET: u32 = 0;
 
     /// Applies one command. Each replica calls it once per command, in log order.
-    fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Self::Effect>;
-
-    /// Like [`StateMachine::apply`], with the time that the leader's clock has shown. Unlike [`Stamp::now`], this time can
-    /// go back.
-    #[doc(hidden)]
-    fn apply_with_clock(
+    ///
+    /// `clock` is the time that the leader's clock has shown. Unlike [`Stamp::now`], it can go back.
+    fn apply(
         &self,
         rows: &dyn Rows,
         stamp: Stamp,
-        _clock: i64,
+        clock: i64,
         command: &Bytes,
-    ) -> ApplyOutcome<Self::Effect> {
-        self.apply(rows, stamp, command)
-    }
+    ) -> ApplyOutcome<Self::Effect>;
 
     /// Answers a query on the rows, usually for another node that has no replica of the group. Only the state machine
     /// knows the format of `query` and of the answer. Returns `None` if this version does not know the query.
@@ -191,8 +185,7 @@ impl<M: StateMachine> AppliedCommands for (&M, Vec<M::Effect>) {
         clock: i64,
         command: &Bytes,
     ) -> (Changes, Bytes) {
-        let ApplyOutcome { changes, reply, effects } =
-            self.0.apply_with_clock(rows, stamp, clock, command);
+        let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, clock, command);
         self.1.extend(effects);
         (changes, reply)
     }

@@ -25,14 +25,9 @@ pub struct Applied {
 
 /// Applies one encoded command to the rows of a partition.
 ///
-/// Invalid input must result in a rejection and never in a panic, because every replica would panic.
-pub fn apply(view: &dyn View, stamp: Stamp, command: &Bytes) -> Applied {
-    apply_with_clock(view, stamp, stamp.now, command)
-}
-
-/// Like [`apply`]. `clock` is the time that the leader's clock has shown, which can be earlier than that of the stamp.
-#[doc(hidden)]
-pub fn apply_with_clock(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Applied {
+/// `clock` is the time that the leader's clock has shown, which can be earlier than that of the stamp. Invalid input must result
+/// in a rejection and never in a panic, because every replica would panic.
+pub fn apply(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Applied {
     let Some((command, rules)) = Command::from_bytes(command) else {
         return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
     };

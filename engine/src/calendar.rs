@@ -164,7 +164,6 @@ pub fn advance(
 }
 
 /// Whether a schedule has passed times that have not come yet, because a clock was ahead.
-#[doc(hidden)]
 pub fn is_ahead(record: &ScheduleRecord, now: i64) -> bool {
     let latest = now.saturating_add(crate::time::CLOCK_TOLERANCE);
     let skips_a_time = || {

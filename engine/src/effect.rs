@@ -26,7 +26,6 @@ pub enum Effect {
         at: InstanceKey,
     },
     /// An orchestration has continued as new.
-    #[doc(hidden)]
     ContinuedAsNew {
         /// The orchestration.
         at: InstanceKey,
@@ -128,19 +127,16 @@ pub enum Effect {
         hub: u32,
     },
     /// An operator has ended the operations of an entity. A worker that has some of them may never answer.
-    #[doc(hidden)]
     BatchGivenUp {
         /// The entity.
         at: InstanceKey,
     },
     /// The state of an entity was written or deleted.
-    #[doc(hidden)]
     EntityChanged {
         /// The entity.
         at: InstanceKey,
     },
     /// An idempotency key was deleted early, or not stored, for lack of room. Only metrics use this effect.
-    #[doc(hidden)]
     KeyEvicted {
         /// Number of the task hub.
         hub: u32,
@@ -148,7 +144,6 @@ pub enum Effect {
         kind: super::state::KeyKind,
     },
     /// A cancel waits for activities. The leader should withdraw those that it has never sent.
-    #[doc(hidden)]
     CancelBegan {
         /// The orchestration.
         at: InstanceKey,
@@ -158,13 +153,11 @@ pub enum Effect {
         activities: Vec<u64>,
     },
     /// A handler has failed. Only metrics and the log use this effect.
-    #[doc(hidden)]
     HandlerFailed {
         /// The handler.
         at: InstanceKey,
     },
     /// An entity has sent a signal or a start to an invalid id. Only the log uses this effect.
-    #[doc(hidden)]
     EntityActionDropped {
         /// The entity.
         at: InstanceKey,
@@ -172,7 +165,6 @@ pub enum Effect {
         reason: String,
     },
     /// Activities that their orchestration has not awaited will not be sent. Only metrics and the log use this effect.
-    #[doc(hidden)]
     ActivitiesDropped {
         /// The orchestration.
         at: InstanceKey,
@@ -182,10 +174,8 @@ pub enum Effect {
         exceeds_limit: bool,
     },
     /// Work has ended. Only the figures of each name use this effect.
-    #[doc(hidden)]
     RunsEnded(Box<super::EndedRuns>),
     /// Planned times of a schedule got no run. Only metrics use this effect.
-    #[doc(hidden)]
     RunsOmitted {
         /// Number of the task hub.
         hub: u32,
@@ -195,7 +185,6 @@ pub enum Effect {
         missed: u64,
     },
     /// A gap of a schedule has become long. Only metrics and the log use this effect.
-    #[doc(hidden)]
     LongGapBegan {
         /// The schedule.
         at: InstanceKey,

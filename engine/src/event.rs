@@ -345,7 +345,6 @@ pub enum Event {
         keys: Vec<Vec<u8>>,
     },
     /// Existing orchestrations were added to the search index.
-    #[doc(hidden)]
     TermsIndexed {
         /// Their keys in the index.
         rows: Vec<Vec<u8>>,
@@ -353,7 +352,6 @@ pub enum Event {
         index: TermIndex,
     },
     /// A caller has received the answer of a call without a key.
-    #[doc(hidden)]
     AnswerDelivered {
         /// The entity.
         at: InstanceKey,
@@ -363,7 +361,6 @@ pub enum Event {
         expires: i64,
     },
     /// The handlers or deadlines of a task hub have changed.
-    #[doc(hidden)]
     EndRulesWritten {
         /// Number of the task hub.
         hub: u32,
@@ -391,15 +388,12 @@ pub struct EventExtension {
     #[prost(uint64, optional, tag = "50000")]
     pub run_micros: Option<u64>,
     /// For the result of an activity whose failures the server has held back: the number of its attempts. Otherwise 0.
-    #[doc(hidden)]
     #[prost(uint32, tag = "50003")]
     pub attempts: u32,
     /// For the failure of a step: an [`EarlyEnd`], or 0.
-    #[doc(hidden)]
     #[prost(int32, tag = "50004")]
     pub early_end: i32,
     /// For a request that a repair has removed, and that the code has made again: the turn that made it first. Otherwise 0.
-    #[doc(hidden)]
     #[prost(uint32, tag = "50005")]
     pub turn: u32,
 }

@@ -33,7 +33,6 @@ pub struct PermitLedger<'a> {
     /// The rank of the work for the following checks and permits.
     pub rank: Option<PermitRank>,
     /// Whether a counter forgets the times of a clock that was ahead. They would stop its work until they have come.
-    #[doc(hidden)]
     pub forgets_wrong_times: bool,
     limits: BTreeMap<u32, WorkLimits>,
     pub(super) counters: BTreeMap<(u32, CounterKey), LimitCounter>,

@@ -54,18 +54,6 @@
 //!
 //! Comments cite rules of the protocol contract (`R4.11`, "contract section 2.1"; see `proto/CONTRACT.md`) and
 //! invariants (`S7`; see `docs/internals/invariants.md`).
-//!
-//! # Compatibility
-//!
-//! A program that compiles with one release also compiles with the next one, by these rules:
-//!
-//! 1. Paths, fields, signatures and implemented traits stay.
-//! 2. Enums may gain variants, and structs that implement `Default` may gain fields, if rule 1 still holds. So write
-//!    `..Default::default()` in a literal, `..` in a pattern, and an arm `_` in a `match`.
-//! 3. A struct with only public fields and without `Default` gains no fields. A trait gains only provided methods, so
-//!    new RPCs go into new services.
-//! 4. New items are `pub(crate)` or `#[doc(hidden)]`, except for those of protocols and metrics. Hidden items carry no
-//!    promise.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -76,14 +64,12 @@ mod decide;
 mod effect;
 mod event;
 mod evolve;
-#[doc(hidden)]
 pub mod functions;
 mod ledger;
 pub mod read;
 pub mod repair;
 pub mod repartition;
 mod reply;
-#[doc(hidden)]
 pub mod report;
 mod runs;
 mod sizes;
@@ -95,19 +81,15 @@ mod work_class;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use apply::apply_with_clock;
 pub use apply::{Applied, apply};
 pub use command::{Command, Stamp};
 pub use effect::Effect;
-#[doc(hidden)]
 pub use event::EarlyEnd;
 pub use event::{Event, EventExtension};
 pub use ledger::{PermitLedger, PermitRefusal};
 pub use reply::{CommandResult, Rejection, Reply, decode as decode_answer};
-#[doc(hidden)]
 pub use runs::{EndedRuns, RunKind};
-pub use sizes::{InstanceSizes, InstanceSizes as InstanceLimits};
+pub use sizes::InstanceSizes;
 pub use state::{ActionKey, HubId, InstanceKey, InstanceRecord, ListCursor, TaskRecord, is_entity};
 pub use view::{Changes, View};
 pub use work_class::{FAIRNESS_TAG, PRIORITY_RATIO, PRIORITY_TAG, WorkClass, parse_priority};

@@ -63,7 +63,6 @@ pub enum Reply {
         done: bool,
     },
     /// An entity was deleted.
-    #[doc(hidden)]
     EntityDeleted {
         /// Whether it had a state.
         had_state: bool,
@@ -73,13 +72,11 @@ pub enum Reply {
         has_more: bool,
     },
     /// An earlier request has already made this start, or this call with another spelling of its key.
-    #[doc(hidden)]
     Repeated {
         /// Id of the instance, or of the call.
         id: String,
     },
     /// An event has started a new run. The replaced run had events that no worker has received.
-    #[doc(hidden)]
     EventsDropped {
         /// Number of these events.
         count: u32,
@@ -266,7 +263,6 @@ pub enum Rejection {
     #[error("task is not open")]
     TaskNotOpen,
     /// The owner of a lock relies on the state of the entity.
-    #[doc(hidden)]
     #[error(
         "entity {instance} is locked by orchestration {owner}; wait until it releases the lock, or terminate it"
     )]
@@ -277,7 +273,6 @@ pub enum Rejection {
         owner: String,
     },
     /// A starting event has found an orchestration that a cancel has ended.
-    #[doc(hidden)]
     #[error(
         "nothing has changed: instance {instance} was cancelled, so no event starts it again; start it by itself, or use another id"
     )]
@@ -286,7 +281,6 @@ pub enum Rejection {
         instance: String,
     },
     /// The change would start a step during a cancel, or would lose the handler.
-    #[doc(hidden)]
     #[error(
         "nothing has changed: instance {instance} is being cancelled; wait for its end, or terminate it to end the grace"
     )]
@@ -295,7 +289,6 @@ pub enum Rejection {
         instance: String,
     },
     /// The change would run beside the undoing, or the handler would not learn of it.
-    #[doc(hidden)]
     #[error(
         "nothing has changed: instance {instance} is being undone; wait for its end, or terminate its handler"
     )]
@@ -304,7 +297,6 @@ pub enum Rejection {
         instance: String,
     },
     /// The start would replace an orchestration whose name has the rule `once`.
-    #[doc(hidden)]
     #[error(
         "orchestration instance already exists: {instance}; its name has the rule once, so no start replaces it; choose \
          another id, or purge the instance"
@@ -314,7 +306,6 @@ pub enum Rejection {
         instance: String,
     },
     /// The start would replace an orchestration whose compensation has not completed.
-    #[doc(hidden)]
     #[error(
         "orchestration instance already exists: {instance}; its compensation has not completed, so a new start could repeat a step \
          that is still in effect; finish it with `durahub instance repair`, or waive it, and then start again"

@@ -5,7 +5,6 @@ use prost_types::Timestamp;
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 
 /// The clocks of two leaders may differ by this many nanoseconds. A larger difference means that one of them is wrong.
-#[doc(hidden)]
 pub const CLOCK_TOLERANCE: i64 = 60_000_000_000;
 
 /// Converts nanoseconds since the Unix epoch to a timestamp.

@@ -38,13 +38,10 @@ pub const KNOWS_KEYS_HEADER: &str = "durahub-idempotency-keys";
 /// Trailer of an error after which the same request could succeed without its key.
 pub const KEY_REFUSED_TRAILER: &str = "durahub-key-refused";
 /// Header of a change that counts once if the server can store its key (R10.10).
-#[doc(hidden)]
 pub const CALL_KEY_HEADER: &str = "durahub-call-key";
 /// Header of the response to `Hello`, with the maximum length of an entity's id (R10.1).
-#[doc(hidden)]
 pub const ENTITY_ID_LENGTH_HEADER: &str = "durahub-max-entity-id-length";
 /// Header with the size of the largest response that a client accepts (R10.3).
-#[doc(hidden)]
 pub const RECEIVE_BYTES_HEADER: &str = "durahub-max-receive-bytes";
 
 impl wire::OrchestratorAction {

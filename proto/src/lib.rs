@@ -9,18 +9,6 @@
 //!   payloads.
 //! - A list of history events is a list of encoded events, because the server stores and forwards events without
 //!   decoding them. `wire::HistoryEvent::decode` decodes an event.
-//!
-//! # Compatibility
-//!
-//! A program that compiles with one release also compiles with the next one, by these rules:
-//!
-//! 1. Paths, fields, signatures and implemented traits stay.
-//! 2. Enums may gain variants, and structs that implement `Default` may gain fields, if rule 1 still holds. So write
-//!    `..Default::default()` in a literal, `..` in a pattern, and an arm `_` in a `match`.
-//! 3. A struct with only public fields and without `Default` gains no fields. A trait gains only provided methods, so
-//!    new RPCs go into new services.
-//! 4. New items are `pub(crate)` or `#[doc(hidden)]`, except for those of protocols and metrics. Hidden items carry no
-//!    promise.
 
 mod codec;
 mod extensions;
@@ -61,7 +49,6 @@ pub use extensions::{
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.
 pub use own_wire::externalscaler as scaler;
-#[doc(hidden)]
 pub use reason::ErrorReason;
 pub use text::Text;
 pub use wire::durabletask::protos::backend::v1 as backend;

@@ -9,10 +9,8 @@ const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 
 impl Limit {
     /// This timeout or deadline exempts a name from that of a more general limit.
-    #[doc(hidden)]
     pub const NEVER: u64 = 0;
     /// With this time, the retries of an activity have no end.
-    #[doc(hidden)]
     pub const FOREVER: i64 = -1;
 
     /// Whether both limits apply to the same work, so that one replaces the other.
@@ -33,7 +31,6 @@ impl Limit {
     }
 
     /// Whether the limit says anything about retries.
-    #[doc(hidden)]
     pub fn has_retry_option(&self) -> bool {
         self.retry_for_milliseconds.is_some() || !self.retry_except.is_empty()
     }
@@ -59,7 +56,6 @@ impl Limit {
     }
 
     /// Returns what remains when the limit is lifted. Without `once`, the next run of a payout could pay again.
-    #[doc(hidden)]
     #[must_use]
     pub fn lifted(self) -> Limit {
         let Limit { kind, name, per_tag, once, .. } = self;
@@ -72,13 +68,11 @@ impl Limit {
     }
 
     /// Time after which an attempt of an activity fails.
-    #[doc(hidden)]
     pub fn timeout(&self) -> Option<Duration> {
         self.timeout_milliseconds.map(Duration::from_millis)
     }
 
     /// Time after which an orchestration is cancelled.
-    #[doc(hidden)]
     pub fn deadline(&self) -> Option<Duration> {
         self.deadline_milliseconds.map(Duration::from_millis)
     }

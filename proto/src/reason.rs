@@ -16,7 +16,6 @@ const WORD_BYTES: usize = 500;
 macro_rules! reasons {
     ($($reason:ident = $name:literal, $code:ident;)*) => {
         /// Why the server has refused a request. `docs/errors.md` explains each reason.
-        #[doc(hidden)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ErrorReason { $($reason,)* }
 
@@ -85,7 +84,6 @@ impl ErrorReason {
     }
 
     /// Creates an error that keeps the code of an older version.
-    #[doc(hidden)]
     pub fn with_code(self, code: Code, text: String) -> Status {
         let info = ErrorDetails::with_error_info(self.name(), DOMAIN, HashMap::new());
         Status::with_error_details(code, shortened(text), info)

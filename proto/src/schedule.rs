@@ -20,13 +20,11 @@ impl ScheduleSpec {
 
 impl ScheduleGap {
     /// Whether people must still hear of this gap. `now` is in nanoseconds since the Unix epoch.
-    #[doc(hidden)]
     pub fn needs_attention(&self, now: i64) -> bool {
         self.is_open || now.saturating_sub(self.last) < GAP_LIFETIME
     }
 
     /// For example, `skipped 2 runs`.
-    #[doc(hidden)]
     pub fn summary(&self) -> String {
         let runs = |count: u64| format!("{count} {}", if count == 1 { "run" } else { "runs" });
         match (self.skipped, self.missed) {

@@ -18,9 +18,6 @@
 //! - [`admission`]: which commands a node refuses when it is short of disk space or memory;
 //! - [`status`], [`call_spans`]: the status codes of errors, and the tracing spans of calls;
 //! - [`time`]: the clock of a server for tests.
-//!
-//! Users filter the log by the target of a line, such as `durahub::api::waits`. A file whose path differs from its released target
-//! has the constant `LOG_TARGET`.
 
 pub(crate) mod actions;
 pub(crate) mod admission;

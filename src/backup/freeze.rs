@@ -33,7 +33,9 @@ pub(super) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Res
             }
             // The commands for different task hubs change different rows.
             let commands = hubs.iter().map(|(name, hub)| command(group, name, hub).into_bytes());
-            commands.flat_map(|command| engine::apply(&view, stamp, &command).changes).collect()
+            commands
+                .flat_map(|command| engine::apply(&view, stamp, stamp.now, &command).changes)
+                .collect()
         })?;
     }
     Ok(())

@@ -43,7 +43,6 @@ use crate::backup::Location;
 use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
 
-const LOG_TARGET: &str = "durahub::node";
 /// Pause between two checks whether all workers are done, and between two attempts to create a task hub.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 

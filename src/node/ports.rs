@@ -14,7 +14,7 @@ use super::open_files::OpenFiles;
 use super::port_throttles::PortThrottles;
 use super::security::Security;
 use super::settings::{http_settings, oidc_settings, throttle_settings};
-use super::{LOG_TARGET, Purpose, readiness, storage_health};
+use super::{Purpose, readiness, storage_health};
 use crate::admission::throttle::Throttle;
 use crate::api::PortState;
 use crate::auth::oidc::OidcClient;
@@ -149,7 +149,7 @@ impl Ports {
                 return served?.context("the gRPC server failed");
             }
         }
-        tracing::warn!(target: LOG_TARGET, "the node stops although some clients have not read their last responses");
+        tracing::warn!("the node stops although some clients have not read their last responses");
         Ok(())
     }
 

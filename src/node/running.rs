@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::ports::Ports;
 use super::security::Security;
 use super::shutdown::begin_step;
-use super::{CHECK_PAUSE, LOG_TARGET, Shutdown};
+use super::{CHECK_PAUSE, Shutdown};
 use crate::config::Config;
 use crate::dispatch::Dispatch;
 use crate::partition::state_machine::Node;
@@ -70,7 +70,8 @@ impl RunningNode {
             // The HTTP port and the peer port still tell operators that the node was removed.
             let report_removal = async {
                 self.node.removed().await;
-                tracing::warn!(target: LOG_TARGET, "the cluster has removed this node: it serves no more clients, and you can stop its process"
+                tracing::warn!(
+                    "the cluster has removed this node: it serves no more clients, and you can stop its process"
                 );
                 std::future::pending().await
             };
@@ -88,10 +89,10 @@ impl RunningNode {
         self.dispatch.begin_drain();
         match cause {
             Cause::LeavesCluster => {
-                tracing::info!(target: LOG_TARGET, "this node leaves the cluster, and closes its gRPC port");
+                tracing::info!("this node leaves the cluster, and closes its gRPC port");
             }
             Cause::Signal => {
-                tracing::info!(target: LOG_TARGET, "draining: this node hands out no more work items");
+                tracing::info!("draining: this node hands out no more work items");
                 self.ports.health.drain();
             }
         }
@@ -127,7 +128,7 @@ impl RunningNode {
         self.ports.close_http().await?;
         self.security.audit.flush().await;
         begin_step("ending the threads");
-        tracing::info!(target: LOG_TARGET, "the node has stopped");
+        tracing::info!("the node has stopped");
         Ok(())
     }
 }
@@ -142,7 +143,8 @@ pub(super) async fn drain(config: &Config, node: &Node, dispatch: &Dispatch) {
         }
     });
     if drained.await.is_err() {
-        tracing::warn!(target: LOG_TARGET, "limits.drain_timeout is over: work items that workers have not completed will be handed out again"
+        tracing::warn!(
+            "limits.drain_timeout is over: work items that workers have not completed will be handed out again"
         );
     }
 }

@@ -27,8 +27,8 @@ use super::settings::{configure_pressure, spans_settings};
 use super::shutdown::begin_step;
 use super::task_hubs::TaskHubs;
 use super::{
-    ConfigSource, LOG_TARGET, Purpose, Shutdown, certificate_expiry, node_settings,
-    open_backup_location, readiness, restore, storage_health,
+    ConfigSource, Purpose, Shutdown, certificate_expiry, node_settings, open_backup_location,
+    readiness, restore, storage_health,
 };
 use crate::admission::pressure::{Level, Pressure, ResourceKind, ResourceMonitor};
 use crate::api::model::ClusterView;
@@ -161,7 +161,7 @@ async fn start_partitions(
     let options = &mut settings.options;
     options.open_cold_files = ports.open_files.limit_cold_files(options.open_cold_files);
     options.expelled = Arc::new(|reason| {
-        tracing::error!(target: LOG_TARGET, "the cluster rejects this node, so the process ends: {reason}");
+        tracing::error!("the cluster rejects this node, so the process ends: {reason}");
         logs::exit(EXPELLED_EXIT_CODE);
     });
     options.fault = FaultHook::with_exit(|code| logs::exit(code));
@@ -312,13 +312,13 @@ fn print_banner(
         security: security.port_security(),
     };
     for warning in config.unused.iter().chain(&config.warnings) {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
+        tracing::warn!("{warning}");
     }
     if let Some(warning) = banner.warning() {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
+        tracing::warn!("{warning}");
     }
     if let Some(warning) = security.port_security().certificate_warning() {
-        tracing::warn!(target: LOG_TARGET, "{warning}");
+        tracing::warn!("{warning}");
     }
     let text = match std::env::args_os().next() {
         Some(program) if IS_SLOW_BUILD => banner.text_of_slow_build(&program.to_string_lossy()),
@@ -330,7 +330,7 @@ fn print_banner(
     let _ = std::thread::Builder::new().spawn(print);
     let connect = banner.connection_string();
     match config.log_format.is_text() {
-        true => tracing::debug!(target: LOG_TARGET, %grpc, %http, %peer, connect, "listening"),
-        false => tracing::info!(target: LOG_TARGET, %grpc, %http, %peer, connect, "listening"),
+        true => tracing::debug!(%grpc, %http, %peer, connect, "listening"),
+        false => tracing::info!(%grpc, %http, %peer, connect, "listening"),
     }
 }

@@ -60,11 +60,7 @@ impl StateMachine for EngineStateMachine {
     const COMMAND_SET: u32 = COMMAND_SET;
     const BASELINE_COMMAND_SET: u32 = BASELINE_COMMAND_SET;
 
-    fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<Effect> {
-        self.apply_with_clock(rows, stamp, stamp.now, command)
-    }
-
-    fn apply_with_clock(
+    fn apply(
         &self,
         rows: &dyn Rows,
         stamp: Stamp,
@@ -72,7 +68,7 @@ impl StateMachine for EngineStateMachine {
         command: &Bytes,
     ) -> ApplyOutcome<Effect> {
         let stamp = engine::Stamp { now: stamp.now, seed: stamp.seed, sequence: stamp.sequence };
-        let applied = engine::apply_with_clock(&EngineView(rows), stamp, clock, command);
+        let applied = engine::apply(&EngineView(rows), stamp, clock, command);
         for event in &applied.events {
             tracing::trace!(event = %event_name(event), sequence = stamp.sequence, "applied");
         }

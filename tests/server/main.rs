@@ -26,7 +26,6 @@ mod messages;
 mod metrics;
 mod program;
 mod public_interface;
-mod public_paths;
 mod reading;
 mod reasons;
 mod sessions;

@@ -12,10 +12,8 @@
 
 pub(crate) mod capture;
 pub(crate) mod export;
-#[doc(hidden)]
 pub mod log_source;
 pub mod rearrange;
-#[doc(hidden)]
 pub mod replay;
 pub mod restore;
 pub(crate) mod silent_nodes;

@@ -109,7 +109,6 @@ impl Restore {
     }
 
     /// Changes the rows of a loaded group. `changes` must return the same on all nodes.
-    #[doc(hidden)]
     pub fn change_group(
         &self,
         group: u32,

@@ -11,5 +11,3 @@ mod http2_preface;
 pub use accept::{Connection, IncomingConnections, accept};
 pub use connection_throttle::{ConnectionThrottle, LimitReached, MaxConnections};
 // The names of released versions.
-pub use ConnectionThrottle as ConnectionLimiter;
-pub use MaxConnections as ConnectionLimits;

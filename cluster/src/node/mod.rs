@@ -386,7 +386,6 @@ impl<M: 'static> Node<M> {
     }
 
     /// Returns a function that reads [`Node::clock_skew`].
-    #[doc(hidden)]
     pub fn clock_skew_reader(&self) -> impl Fn() -> i64 + Send + Sync + 'static {
         let reports = Arc::clone(&self.services.reports);
         move || reports.clock_skew.nanos()
@@ -439,14 +438,12 @@ impl<M: 'static> Node<M> {
     }
 
     /// Returns a function that estimates the bytes of memory that the stored rows need beside the cache.
-    #[doc(hidden)]
     pub fn memory_of_rows(&self) -> impl Fn() -> u64 + Send + 'static {
         let reports = Arc::clone(&self.services.reports);
         move || reports.store.lock().memory_bytes
     }
 
     /// Returns a function that says how many bytes the file `reserve` lacks. It blocks its thread.
-    #[doc(hidden)]
     pub fn reserve_shortfall(&self) -> impl Fn() -> u64 + Send + Sync + 'static {
         let engine = Arc::clone(&self.engine);
         move || engine.disk_space().map_or(0, |space| space.reserve_shortfall())
@@ -470,7 +467,6 @@ impl<M: 'static> Node<M> {
     }
 
     /// Returns the access to the logs for their archive.
-    #[doc(hidden)]
     pub fn log_source(&self) -> LogSource {
         LogSource {
             groups: Arc::clone(&self.services.groups),

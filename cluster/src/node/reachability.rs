@@ -25,7 +25,6 @@ pub struct Reachability {
     /// Other nodes that did not answer in time.
     pub silent: BTreeSet<u64>,
     /// Raft groups in which this node is a voter, but needs a snapshot or many entries before it can store new ones.
-    #[doc(hidden)]
     pub far_behind: BTreeSet<GroupId>,
 }
 

@@ -286,7 +286,6 @@ impl<M: 'static> Partition<M> {
     }
 
     /// Whether this node has disk space for background work, beyond what it needs to accept new work.
-    #[doc(hidden)]
     pub fn has_spare_disk_space(&self) -> bool {
         self.inner.context.engine.disk_space().is_none_or(|space| space.spare_bytes() > 0)
     }
@@ -329,7 +328,6 @@ impl<M: 'static> Partition<M> {
 
     /// The time of the last applied command, in nanoseconds since the Unix epoch. It never decreases, so it is in the future
     /// after a leader's clock was ahead. `None` without a replica.
-    #[doc(hidden)]
     pub fn time(&self) -> Option<i64> {
         Some(self.inner.replica.read().as_ref()?.group.shared_state().time.load(Ordering::Relaxed))
     }
@@ -399,25 +397,21 @@ impl<M: 'static> Partition<M> {
 
     /// Like [`Partition::try_read_stale`], for a read that can pass many deleted rows. The group applies commands meanwhile, so `f`
     /// may be called again. It must have no side effects, because only its last call sees all rows.
-    #[doc(hidden)]
     pub fn try_search_stale<T>(&self, f: impl Fn(&dyn Rows) -> T) -> Option<T> {
         self.readable_replica()?.rows.read_in_attempts(f)
     }
 
     /// Like [`Partition::try_read_stale`], for a caller that takes `None` for missing rows. A damaged file is a storage fault.
-    #[doc(hidden)]
     pub fn read_stale_if_present<T>(&self, f: impl FnOnce(&dyn Rows) -> T) -> Option<T> {
         self.readable_replica()?.rows.read_if_present(f)
     }
 
     /// Describes the damage that the running replica has found in its cold rows.
-    #[doc(hidden)]
     pub fn cold_damage(&self) -> Option<String> {
         self.local_replica().ok()?.rows.cold_damage()
     }
 
     /// Whether the replica of any node is known to have damaged cold rows. A command that needs them would end that node.
-    #[doc(hidden)]
     pub fn has_damaged_replica(&self) -> bool {
         // The controller repeats its report each second, but it can move to another node.
         const REPORT_LIFETIME: Duration = Duration::from_secs(10);

@@ -23,7 +23,7 @@ struct NoOpMachine;
 impl StateMachine for NoOpMachine {
     type Effect = ();
 
-    fn apply(&self, _: &dyn Rows, _: Stamp, command: &bytes::Bytes) -> ApplyOutcome<()> {
+    fn apply(&self, _: &dyn Rows, _: Stamp, _: i64, command: &bytes::Bytes) -> ApplyOutcome<()> {
         ApplyOutcome { changes: Changes::new(), reply: command.clone(), effects: Vec::new() }
     }
 

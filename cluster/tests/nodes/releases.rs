@@ -23,8 +23,14 @@ impl<const NUMBER: u32> StateMachine for Release<NUMBER> {
     const COMMAND_SET: u32 = NUMBER;
     const BASELINE_COMMAND_SET: u32 = if NUMBER == 3 { 2 } else { 0 };
 
-    fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<String> {
-        Counters::default().apply(rows, stamp, command)
+    fn apply(
+        &self,
+        rows: &dyn Rows,
+        stamp: Stamp,
+        clock: i64,
+        command: &Bytes,
+    ) -> ApplyOutcome<String> {
+        Counters::default().apply(rows, stamp, clock, command)
     }
 
     fn read(&self, _: &dyn Rows, _: &Bytes) -> Option<Bytes> {

@@ -23,7 +23,6 @@ pub struct CompleteActivity {
     pub time: Option<i64>,
     /// Set if a rule retries this failure: for how long after the first failure, in nanoseconds. A rule exists only when all
     /// nodes know this field.
-    #[doc(hidden)]
     #[prost(int64, optional, tag = "6")]
     pub retry_for: Option<i64>,
 }

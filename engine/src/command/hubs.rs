@@ -12,7 +12,6 @@ pub struct CreateHub {
     #[prost(bool, tag = "20")]
     pub recreate: bool,
     /// The first settings of the task hub, without rules for handlers.
-    #[doc(hidden)]
     #[prost(btree_map = "string, string", tag = "21")]
     pub settings: BTreeMap<String, String>,
 }
@@ -91,7 +90,6 @@ pub struct SetFrozen {
 }
 
 /// Deletes the states of entities that are still idle. The reply has their number.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct ExpireEntities {
     /// Number of the task hub.

@@ -61,7 +61,6 @@ pub struct AdvanceJob {
     #[prost(bool, tag = "10")]
     pub marks_instances: bool,
     /// For a job that repairs families: number of the orchestrations that the sender has changed for this slice.
-    #[doc(hidden)]
     #[prost(uint32, tag = "11")]
     pub repaired: u32,
 }

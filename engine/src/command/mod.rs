@@ -21,14 +21,10 @@ use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
 pub use activities::{CompleteActivity, RecordLostDelivery, TaskId};
-#[doc(hidden)]
 pub use activities::{EndPauses, WithdrawAttempt};
-#[doc(hidden)]
 pub use cancels::{Cancel, CopyEndRules, Waive, WithdrawActivities};
-#[doc(hidden)]
 pub use features::BASELINE_COMMAND_SET;
 pub use features::{COMMAND_SET, Feature};
-#[doc(hidden)]
 pub use hubs::ExpireEntities;
 pub use hubs::{
     ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetFrozen, SetHubSettings,
@@ -39,12 +35,9 @@ pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
     ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
 };
-#[doc(hidden)]
 pub use repairs::{PlannedChild, RepairFamily, RepairPlan, RepairWay};
 pub use requests::{CallEntity, RequestKey, SendEvent};
-#[doc(hidden)]
 pub use requests::{DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered};
-#[doc(hidden)]
 pub use schedules::ReplanSchedule;
 pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
 
@@ -223,59 +216,45 @@ pub enum Command {
     #[prost(message, tag = "121")]
     CallEntity(CallEntity),
     /// Applies another command once.
-    #[doc(hidden)]
     #[prost(message, tag = "122")]
     Keyed(Box<Keyed>),
     /// Adds a limited number of existing orchestrations to the search index.
-    #[doc(hidden)]
     #[prost(message, tag = "130")]
     IndexTerms(IndexTerms),
     /// Deletes the state of an entity that is not locked, and can end its operations.
-    #[doc(hidden)]
     #[prost(message, tag = "44")]
     DeleteEntity(DeleteEntity),
     /// Plans a schedule again after a clock was ahead.
-    #[doc(hidden)]
     #[prost(message, tag = "105")]
     ReplanSchedule(ReplanSchedule),
     /// Allows the eviction of answers that their callers have received.
-    #[doc(hidden)]
     #[prost(message, tag = "123")]
     MarkDelivered(MarkDelivered),
     /// Deletes a limited number of runs that a next run has replaced.
-    #[doc(hidden)]
     #[prost(message, tag = "124")]
     ExpireRuns(ExpireRuns),
     /// Deletes the states of idle entities.
-    #[doc(hidden)]
     #[prost(message, tag = "45")]
     ExpireEntities(ExpireEntities),
     /// Cancels an orchestration.
-    #[doc(hidden)]
     #[prost(message, tag = "140")]
     Cancel(Cancel),
     /// Ends the wait of a cancel for activities that were never sent.
-    #[doc(hidden)]
     #[prost(message, tag = "141")]
     WithdrawActivities(WithdrawActivities),
     /// Stores the handlers and deadlines of a task hub in a partition.
-    #[doc(hidden)]
     #[prost(message, tag = "142")]
     CopyEndRules(CopyEndRules),
     /// Begins the next attempts of retried activities now.
-    #[doc(hidden)]
     #[prost(message, tag = "150")]
     EndPauses(EndPauses),
     /// Ends a retried activity without a further attempt.
-    #[doc(hidden)]
     #[prost(message, tag = "151")]
     WithdrawAttempt(WithdrawAttempt),
     /// Waives the undoing of a handler.
-    #[doc(hidden)]
     #[prost(message, tag = "152")]
     Waive(Waive),
     /// Lets an orchestration and some of its descendants go on after their failures.
-    #[doc(hidden)]
     #[prost(message, tag = "153")]
     RepairFamily(RepairFamily),
 }
@@ -332,7 +311,6 @@ pub struct Start {
     #[prost(bool, tag = "3")]
     pub is_repeatable: bool,
     /// If set, a later start with the same hash counts as a repetition instead of being rejected.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "4")]
     pub value_hash: Bytes,
 }
@@ -368,23 +346,18 @@ pub struct CompleteTurn {
     #[prost(bool, tag = "15")]
     pub names_id_setting: bool,
     /// If the turn continues as new, the next one has this custom status unless it sets its own (R10.11).
-    #[doc(hidden)]
     #[prost(message, optional, tag = "16")]
     pub next_custom_status: Option<Text>,
     /// If the turn completes the orchestration or continues as new, its open activities still run.
-    #[doc(hidden)]
     #[prost(bool, tag = "17")]
     pub keeps_activities: bool,
     /// If the turn continues as new, its SDK may have sent the unread events to the instance itself (R4.58).
-    #[doc(hidden)]
     #[prost(bool, tag = "18")]
     pub resends_events: bool,
     /// Whether the SDK is known to report the end of its code at once, even if a step or a timer is open.
-    #[doc(hidden)]
     #[prost(bool, tag = "19")]
     pub reports_ends: bool,
     /// If the turn continues as new: the number of histories to keep. If it is unset, only those stay that are kept already.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "20")]
     pub kept_generations: Option<u32>,
 }
@@ -676,7 +649,6 @@ pub struct PurgeEntities {
 }
 
 /// Deletes the state of an entity that is not locked.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteEntity {
     /// The entity.
@@ -772,6 +744,5 @@ pub struct IndexChildren {
 }
 
 /// Adds a limited number of existing orchestrations to the search index. The reply says whether the index is complete.
-#[doc(hidden)]
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
 pub struct IndexTerms {}

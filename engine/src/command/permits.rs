@@ -14,11 +14,9 @@ pub struct SetLimit {
     #[prost(message, required, tag = "2")]
     pub limit: own::Limit,
     /// If an old limit is paused, the new numbers apply after its resume.
-    #[doc(hidden)]
     #[prost(bool, tag = "3")]
     pub keeps_pause: bool,
     /// These limits change at the same moment. Otherwise a name could lose its own timeout, and fail by the old one of `*`.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "4")]
     pub further_limits: Vec<own::Limit>,
 }

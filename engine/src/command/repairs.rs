@@ -116,15 +116,12 @@ pub struct RepairOptions {
     #[prost(int64, optional, tag = "6")]
     pub deferred_at: Option<i64>,
     /// A reset gives timers the time again that they had at its step.
-    #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub renews_timers: bool,
     /// The repair of a family repeats only the last steps, and only after a turn in which the code has still waited for them.
-    #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub has_repair_turn: bool,
     /// A reset ignores its step, and continues a terminated orchestration where it has stopped.
-    #[doc(hidden)]
     #[prost(bool, tag = "9")]
     pub to_end: bool,
 }
@@ -190,11 +187,9 @@ pub struct ControlStep {
     #[prost(message, optional, tag = "7")]
     pub failure: Option<wire::TaskFailureDetails>,
     /// Set if the step is an activity whose generation has ended. `generation` and `step` then have no meaning.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "8")]
     pub unawaited: Option<super::TaskId>,
     /// For [`StepControl::Drop`]: the hash of the event and its position. Each turn can change the number of a queued event.
-    #[doc(hidden)]
     #[prost(fixed64, tag = "9")]
     pub event_hash: u64,
 }
@@ -212,7 +207,6 @@ pub enum StepControl {
     /// Fires a timer.
     Fire = 3,
     /// Deletes an external event that no turn has stored.
-    #[doc(hidden)]
     Drop = 4,
 }
 
@@ -226,7 +220,6 @@ pub struct HoldTurn {
     #[prost(message, required, tag = "2")]
     pub failure: wire::TaskFailureDetails,
     /// Whether the setting `hold-on` lists the type of the error.
-    #[doc(hidden)]
     #[prost(bool, tag = "3")]
     pub is_bug: bool,
 }

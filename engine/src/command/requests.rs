@@ -26,15 +26,12 @@ pub struct RequestKey {
     #[prost(uint64, tag = "5")]
     pub max_bytes: u64,
     /// Like `fingerprint`, but equal for equal JSON values. One of the two hashes must match. Can be empty.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "6")]
     pub value_hash: Bytes,
     /// The id for another spelling of the same key. Can be empty.
-    #[doc(hidden)]
     #[prost(string, tag = "7")]
     pub other_id: String,
     /// The number of a `KeyKind`.
-    #[doc(hidden)]
     #[prost(int32, tag = "8")]
     pub kind: i32,
 }
@@ -55,15 +52,12 @@ pub struct SendEvent {
     #[prost(message, optional, boxed, tag = "4")]
     pub start: Option<Box<wire::CreateInstanceRequest>>,
     /// `start` applies only if the orchestration does not exist.
-    #[doc(hidden)]
     #[prost(bool, tag = "5")]
     pub only_if_missing: bool,
     /// The field `Start::value_hash` for `start`.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "6")]
     pub start_hash: Bytes,
     /// As in `RaiseEvent`, the end of the orchestration refuses no event, and a repair can deliver it (R2.43).
-    #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub is_kept_after_end: bool,
 }
@@ -89,7 +83,6 @@ pub struct CallEntity {
 }
 
 /// Applies a change of one instance once, and gives each repetition the first reply (R10.10).
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Keyed {
     /// The instance that owns the key.
@@ -104,7 +97,6 @@ pub struct Keyed {
 }
 
 /// Allows the eviction of answers that their callers have received. Their calls had no key of a client.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MarkDelivered {
     /// The answers. Some may have expired.
@@ -113,7 +105,6 @@ pub struct MarkDelivered {
 }
 
 /// Identifies a stored answer.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeliveredAnswer {
     /// The entity.
@@ -128,7 +119,6 @@ pub struct DeliveredAnswer {
 }
 
 /// Deletes a limited number of runs that a next run has replaced.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ExpireRuns {
     /// Number of the task hub.

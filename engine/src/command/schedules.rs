@@ -70,7 +70,6 @@ pub struct AddRuns {
 }
 
 /// Lets a schedule continue at the time of the leader's clock, although it has passed this time.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReplanSchedule {
     /// Task hub and name of the schedule.

@@ -45,7 +45,6 @@ impl GetRequestKey {
 }
 
 /// Returns the end of the oldest run with this status that a next run has replaced, in nanoseconds since the Unix epoch.
-#[doc(hidden)]
 pub fn oldest_run(view: &dyn View, hub: u32, status: OrchestrationStatus) -> Option<i64> {
     RUNS_BY_END.with((hub, status as u32)).first_key(view).map(|(_, _, cursor)| cursor.time)
 }

@@ -61,7 +61,6 @@ impl GetCounts {
 }
 
 /// Requests the number of orchestrations in a list from the stored counts.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CountByName {
     /// The conditions. They concern only the name and the status.
@@ -70,7 +69,6 @@ pub struct CountByName {
 }
 
 /// Response to [`CountByName`].
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CountByNameAnswer {
     /// Unset if the counts are incomplete, or if the task hub has too many or too long names.

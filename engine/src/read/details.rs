@@ -48,11 +48,9 @@ pub struct DetailsAnswer {
     #[prost(message, optional, boxed, tag = "4")]
     pub failed_signals: Option<Box<FailedSignals>>,
     /// The activities of the orchestration that the server retries, up to a limit.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "5")]
     pub retries: Vec<RetriedActivity>,
     /// The oldest open activities whose generations have ended.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "6")]
     pub unawaited: Vec<UnawaitedActivity>,
 }

@@ -116,7 +116,6 @@ pub fn batch_is_current(view: &dyn View, id: &BatchId) -> bool {
 }
 
 /// Says for each operation of a batch whether a caller gets its result. `None` if the batch is not current.
-#[doc(hidden)]
 pub fn calls_in(view: &dyn View, id: &BatchId) -> Option<Vec<bool>> {
     let operations = operations_of(view, &entity(view, &id.at())?, id)?;
     Some(operations.iter().map(|(_, operation)| operation.is_call).collect())
@@ -238,7 +237,7 @@ mod tests {
     fn run(rows: &mut BTreeMap<Vec<u8>, Bytes>, command: Command, sequence: u64) -> (usize, usize) {
         let stamp = Stamp { now: sequence as i64, seed: sequence, sequence: sequence << 16 };
         let counted = CountedRows::new(rows);
-        let changes = apply(&counted, stamp, &command.into_bytes()).changes;
+        let changes = apply(&counted, stamp, stamp.now, &command.into_bytes()).changes;
         let (reads, written) = (counted.reads(), changes.len());
         for (key, value) in changes {
             match value {

@@ -26,7 +26,6 @@ pub fn events_in(
 }
 
 /// Like [`events_in`], but reads no further row once it has `bytes` bytes.
-#[doc(hidden)]
 pub fn first_events_in(
     view: &dyn View,
     at: &InstanceKey,

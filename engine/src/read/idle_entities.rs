@@ -7,7 +7,6 @@ use crate::time::seconds;
 use crate::view::View;
 
 /// Whether the state of an entity may expire.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Idleness {
     /// The state is old, and nothing needs it.
@@ -19,7 +18,6 @@ pub enum Idleness {
 }
 
 /// `since` is in nanoseconds since the Unix epoch.
-#[doc(hidden)]
 pub fn idleness(view: &dyn View, at: &InstanceKey, since: i64) -> Idleness {
     match entity(view, at).filter(|it| it.has_state && it.modified < since) {
         None => Idleness::NoOldState,
@@ -31,7 +29,6 @@ pub fn idleness(view: &dyn View, at: &InstanceKey, since: i64) -> Idleness {
 }
 
 /// Returns the next entities whose last change was in an earlier second than `time`, the oldest first. Reads only the index.
-#[doc(hidden)]
 pub fn entities_changed_before(
     view: &dyn View,
     hub: u32,

@@ -102,7 +102,6 @@ pub(crate) fn completion(
 }
 
 /// Maximum length of an excerpt, in characters.
-#[doc(hidden)]
 pub const EXCERPT_LENGTH: usize = 200;
 
 /// Number of events at the end of a history that can contain the cause of a failure.

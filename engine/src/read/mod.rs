@@ -31,28 +31,22 @@ pub(crate) mod tombstones;
 mod tree;
 mod turn;
 
-#[doc(hidden)]
 pub use actions::next_skip;
 pub use actions::{children, next_due, next_due_of_instances, task};
 pub(crate) use actions::{has_unawaited_activities, has_work_to_drop};
-#[doc(hidden)]
 pub use answers::oldest_run;
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
 pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
-#[doc(hidden)]
 pub use counts::{CountByName, CountByNameAnswer};
 pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_are_indexed};
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
-#[doc(hidden)]
 pub use details::UnawaitedActivity;
 pub use details::{DetailsAnswer, GetDetails};
-#[doc(hidden)]
 pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules, oldest_undoings};
 pub(crate) use ends::{
     current_deadline, due_handler, first_end_of, is_undoing, needs_person, next_end,
 };
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
-#[doc(hidden)]
 pub use entity::calls_in;
 #[cfg(test)]
 pub(crate) use entity::queue;
@@ -61,30 +55,25 @@ pub use entity::{
 };
 pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
-#[doc(hidden)]
 pub use history::first_events_in;
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
 pub(crate) use holds::hash_queued_event;
-#[doc(hidden)]
 pub use holds::{
     FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, QueuedEvent,
     QueuedEventsAnswer, held_instances,
 };
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, frozen_hubs, has_instances, hub, hub_frozen, hubs};
-#[doc(hidden)]
 pub use idle_entities::{Idleness, entities_changed_before, idleness};
 pub(crate) use inbox::{
     first_event, first_position, inbox, inbox_one_by_one, inbox_positions, unprocessed_events,
 };
-#[doc(hidden)]
 pub use instance::EXCERPT_LENGTH;
 pub(crate) use instance::{active, beginning_of, completion, input, root_cause};
 pub use instance::{excerpt, head, short_error_type, state, wraps_step_error};
 pub use jobs::{GetJobs, JobsAnswer, running_jobs};
 pub(crate) use list::listed_record;
-#[doc(hidden)]
 pub use list::{END_CAUSES, ListNotes, search_index_percent};
 pub use list::{
     ListFilter, ListOrder, ListSlice, TextCondition, TextField, TextPattern, TimeRange, list,
@@ -100,15 +89,12 @@ pub use query::{
     ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
     answer,
 };
-#[doc(hidden)]
 pub use retries::{
     ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, is_attempt_unwanted,
     oldest_retries,
 };
 pub(crate) use retries::{is_paused, retried_tasks};
-#[doc(hidden)]
 pub use retrying::RetriedStep;
-#[doc(hidden)]
 pub use schedules::schedules_after;
 pub use schedules::{GetSchedules, due_schedules, next_schedule_due};
 pub use speculation::ExpectedEvent;

@@ -62,19 +62,15 @@ pub struct OpenSteps {
     #[prost(message, optional, tag = "8")]
     pub failures: Option<RepeatedFailure>,
     /// Due time of the open timer that was created last, or 0. The orchestrator may no longer wait for the others.
-    #[doc(hidden)]
     #[prost(int64, tag = "9")]
     pub newest_timer: i64,
     /// Name of the last external event, if the orchestrator has begun no step since it. Otherwise empty.
-    #[doc(hidden)]
     #[prost(string, tag = "10")]
     pub event_without_step: String,
     /// Those of the activities that the server retries.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "11")]
     pub retries: Vec<RetriedActivity>,
     /// For those of the children that have failed, by their ids: the handlers whose compensations the orchestration awaits.
-    #[doc(hidden)]
     #[prost(btree_map = "string, message", tag = "12")]
     pub compensations: BTreeMap<String, HandlerRef>,
 }

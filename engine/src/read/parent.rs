@@ -46,13 +46,11 @@ impl ParentAnswer {
     /// Whether the parent may have got the failure of a child that has stopped, or will get it.
     ///
     /// A parent that has continued as new, has started again or was purged cannot tell. It may well have compensated for the child.
-    #[doc(hidden)]
     pub fn may_get_failure(self) -> bool {
         self.has_result || self.status != Some(OrchestrationStatus::Completed.into())
     }
 
     /// Whether the parent is unfinished or has failed, and its current generation has the child.
-    #[doc(hidden)]
     pub fn can_go_on(self) -> bool {
         use OrchestrationStatus::{Completed, Terminated};
         self.status.is_some() && !matches!(self.status(), Completed | Terminated)

@@ -26,7 +26,6 @@ pub fn due_schedules(
 }
 
 /// Returns at most `count` schedules of all task hubs, in the order of their keys.
-#[doc(hidden)]
 pub fn schedules_after(
     view: &dyn View,
     after: Option<InstanceKey>,

@@ -64,27 +64,21 @@ pub struct TreeNode {
     #[prost(message, optional, tag = "7")]
     pub parent: Option<ParentRef>,
     /// Whether a termination would drop an activity that the orchestration has not awaited.
-    #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub has_work_to_drop: bool,
     /// Set while an undoing is due: the id of its handler, which can be this orchestration.
-    #[doc(hidden)]
     #[prost(string, optional, tag = "9")]
     pub due_handler: Option<String>,
     /// Whether the orchestration has failed.
-    #[doc(hidden)]
     #[prost(bool, tag = "10")]
     pub has_failed: bool,
     /// Whether this is a descendant of a handler.
-    #[doc(hidden)]
     #[prost(bool, tag = "11")]
     pub is_below_handler: bool,
     /// Whether this is a child with the rule `once`.
-    #[doc(hidden)]
     #[prost(bool, tag = "12")]
     pub is_child_with_once: bool,
     /// Whether a termination would keep repairs from continuing the orchestration.
-    #[doc(hidden)]
     #[prost(bool, tag = "13")]
     pub takes_late_stop: bool,
 }

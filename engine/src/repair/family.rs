@@ -36,15 +36,12 @@ pub struct Preview {
     /// The compensation in the repaired orchestration, or in the cause of the refusal.
     pub compensation: Option<Compensation>,
     /// Those of all examined orchestrations.
-    #[doc(hidden)]
     pub hazards: Hazards,
     /// Set if the repair is not safe.
     pub refusal: Option<PreviewRefusal>,
     /// Set if the cause of the refusal was undone.
-    #[doc(hidden)]
     pub undone: Option<UndoneBy>,
     /// The children that no longer exist, each with a handler that may still be due. The caller must ask these handlers.
-    #[doc(hidden)]
     pub lost_handlers: Vec<(String, String)>,
 }
 

@@ -5,7 +5,6 @@ use super::{Compensation, History, Rewrite, Step, StepEffect, StepGroup, StepKin
 use crate::state::InstanceRecord;
 
 /// The field `effect` of these steps has no meaning.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Hazards {
     /// The external events before the step of a reset, such as a payment that a later step has refunded.

@@ -32,26 +32,20 @@ use crate::decide::legacy::take_back;
 use crate::state::{InstanceRecord, Request, Rerun, SkipReason};
 
 pub(crate) use continuation::ExpectedTurn;
-#[doc(hidden)]
 pub use failures::comes_from_step;
 pub use failures::{is_nondeterminism, nondeterminism_in};
 pub use family::{Preview, PreviewRefusal};
-#[doc(hidden)]
 pub use hazards::Hazards;
 pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
-#[doc(hidden)]
 pub use last_turn::{ends_generation, listed_error, misplaced_action};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
-#[doc(hidden)]
 pub use preview::UndoneBy;
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
-#[doc(hidden)]
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
 pub(crate) use to_end::TERMINATED;
-#[doc(hidden)]
 pub use triage::{
     ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,
     MemberDecision, Problem, Treatment,
@@ -85,13 +79,10 @@ pub enum StepEffect {
     /// The step keeps its failure. [`RepairOptions::repeats_failed`] would repeat it.
     StaysFailed = 9,
     /// The step has failed, but may have taken effect. It runs again.
-    #[doc(hidden)]
     RepeatsUnknown = 10,
     /// The step has failed, and its retry policy makes the next attempt.
-    #[doc(hidden)]
     BeginsNextAttempt = 11,
     /// The event was kept, and no code has seen it. It arrives now.
-    #[doc(hidden)]
     Arrives = 12,
 }
 
@@ -107,7 +98,6 @@ pub enum ChildNeed {
     /// start may use their ids again.
     Ended = 2,
     /// Like `AnyResult`, but a terminated child continues where it has stopped.
-    #[doc(hidden)]
     Continuation = 3,
 }
 

@@ -57,19 +57,15 @@ pub struct GetRepair {
     #[prost(bool, tag = "8")]
     pub has_message: bool,
     /// Whether the command will follow the table of obstacles, because all nodes know it.
-    #[doc(hidden)]
     #[prost(bool, tag = "9")]
     pub has_obstacles: bool,
     /// Whether the repair is a restart. Only an obstacle refuses it.
-    #[doc(hidden)]
     #[prost(bool, tag = "10")]
     pub is_restart: bool,
     /// Whether this restart has a new id.
-    #[doc(hidden)]
     #[prost(bool, tag = "11")]
     pub is_copy: bool,
     /// The handler of this child, if the parent has last heard that its undoing is due.
-    #[doc(hidden)]
     #[prost(string, optional, tag = "12")]
     pub due_handler: Option<String>,
 }
@@ -111,25 +107,20 @@ pub struct RepairAnswer {
     #[prost(message, optional, tag = "11")]
     pub compensation: Option<Compensation>,
     /// The steps that can spoil the result of the repair.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "12")]
     pub hazards: Option<Hazards>,
     /// Whether this child has failed or was terminated, and gives this end to its repaired parent.
-    #[doc(hidden)]
     #[prost(bool, tag = "13")]
     pub keeps_failure: bool,
     /// Set if the repair is refused because a handler has undone the orchestration.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "14")]
     pub undone: Option<UndoneBy>,
     /// If this child no longer exists: [`GetRepair::due_handler`]. Only that handler knows whether it is still due.
-    #[doc(hidden)]
     #[prost(string, optional, tag = "15")]
     pub lost_handler: Option<String>,
 }
 
 /// The handler or the ancestor that has undone an orchestration. The error of a refused repair names it.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct UndoneBy {
     /// Id of the ancestor whose undoing includes the orchestration, or else of its own handler.

@@ -27,7 +27,6 @@ impl Position {
 }
 
 /// A generation has this record from its first waiting event on.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Backlog {
     /// Number of the waiting external events. Without them, the backlog has no rows.
@@ -75,7 +74,6 @@ impl Backlog {
 
 impl InstanceRecord {
     /// Number of the external events in the backlog.
-    #[doc(hidden)]
     pub fn backlog_events(&self) -> u32 {
         self.backlog.as_ref().map_or(0, |backlog| backlog.events)
     }

@@ -37,11 +37,9 @@ pub struct ChildRecord {
     #[prost(message, optional, boxed, tag = "6")]
     pub deferred: Option<Box<RewindMessage>>,
     /// Set if the child has not completed, in a task hub with rules for handlers.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "7")]
     pub report: Option<Box<Report>>,
     /// The failure that the parent's code gets when the compensation of the child has finished. `has_result` is already true.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "8")]
     pub held_failure: Option<Box<TaskFailureDetails>>,
 }

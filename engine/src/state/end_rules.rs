@@ -107,7 +107,6 @@ impl EndRules {
     }
 
     /// Whether an orchestration has the rule `once`. Handlers never have it, so that `*` does not prevent their repair.
-    #[doc(hidden)]
     pub fn runs_once(&self, record: &InstanceRecord) -> bool {
         self.runs_once_in_set(COMMAND_SET, record)
     }

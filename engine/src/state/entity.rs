@@ -260,7 +260,6 @@ pub fn entity_id(id: &str) -> Option<String> {
 
 /// Returns the maximum length of an entity's id, from that of an orchestration's id. The key of an entity is often the id of
 /// an orchestration, so it gets more. A limit below the default applies to both.
-#[doc(hidden)]
 pub fn entity_id_length(id_length: u32) -> u32 {
     if id_length < 100 { id_length } else { id_length.max(256) }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Number of a task hub. It is an alias, because the fields of released commands have the type `u32`.
+/// Number of a task hub.
 pub type HubId = u32;
 
 /// Record of a task hub. Numbers of task hubs are never reused, so a new task hub cannot see the rows of a deleted

@@ -142,7 +142,6 @@ pub struct InstanceRecord {
     #[prost(string, optional, tag = "86")]
     pub start_id: Option<String>,
     /// The custom status after the first turn of this generation, unless this turn sets one (R10.11).
-    #[doc(hidden)]
     #[prost(message, optional, tag = "94")]
     pub next_custom_status: Option<Text>,
     /// Number of the events that an ended orchestration keeps for a repair.
@@ -167,149 +166,112 @@ pub struct InstanceRecord {
     #[prost(uint32, tag = "93")]
     pub dropped_events: u32,
     /// Size of this generation's external events in bytes, without those in the backlog.
-    #[doc(hidden)]
     #[prost(uint64, tag = "95")]
     pub event_bytes: u64,
     /// Set if external events of this generation have had to wait.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "96")]
     pub backlog: Option<Box<Backlog>>,
     /// Number of the entity calls for which a backlog waits.
-    #[doc(hidden)]
     #[prost(uint32, tag = "97")]
     pub open_calls: u32,
     /// The field `Start::value_hash` of the request that has created the orchestration.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "98")]
     pub start_hash: bytes::Bytes,
     /// The timers that the first turn after a reset creates again: their least durations in nanoseconds, by their ids.
-    #[doc(hidden)]
     #[prost(btree_map = "int32, int64", tag = "99")]
     pub renewed_timers: BTreeMap<i32, i64>,
     /// Set from the request of a cancel on.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "100")]
     pub cancel: Option<Box<CancelRecord>>,
     /// Set if a rule of the task hub limits the time of the orchestration.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "101")]
     pub deadline: Option<Deadline>,
     /// Set if the end of this generation has started a handler.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "102")]
     pub handler: Option<Box<HandlerRef>>,
     /// For a handler and its descendants: the id of the instance that has ended.
-    // For an optional `string`, prost would add a public method.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "103")]
     pub handler_of: Option<String>,
     /// Instance ids of the last handlers from before a repair.
-    #[doc(hidden)]
     #[prost(string, repeated, tag = "104")]
     pub earlier_handlers: Vec<String>,
     /// Size of the reports in the records of the children, in bytes.
-    #[doc(hidden)]
     #[prost(uint64, tag = "105")]
     pub report_bytes: u64,
     /// Set between the last turn and the end, if the handler undoes.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "106")]
     pub undoing: Option<Box<Undoing>>,
     /// Id of the ancestor whose undoing includes the steps of this generation. Empty if there is none.
-    #[doc(hidden)]
     #[prost(string, tag = "107")]
     pub undone_with: String,
     /// Set for a child or a handler, in a task hub with a handler that undoes.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "108")]
     pub ancestors: Option<Box<Ancestors>>,
     /// Only for a handler: whether it has begun a step with a side effect.
-    #[doc(hidden)]
     #[prost(bool, tag = "109")]
     pub has_begun_step: bool,
     /// Whether an accepted termination has asked for no handler.
-    #[doc(hidden)]
     #[prost(bool, tag = "110")]
     pub starts_no_handler: bool,
     /// The receipts of the cancelled ancestors that wait for the end of this orchestration.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "111")]
     pub receipts: Vec<Receipt>,
     /// Set if children had no result at the last continue-as-new.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "112")]
     pub earlier_children: Option<EarlierChildren>,
     /// The field `CompleteTurn::keeps_activities` of the last turn.
-    #[doc(hidden)]
     #[prost(bool, tag = "113")]
     pub keeps_activities: bool,
     /// Set if an activity has outlasted a continue-as-new, or was dropped.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "114")]
     pub unawaited: Option<Box<Unawaited>>,
     /// Instance ids of the last undoing handlers that had begun no step when a repair continued the orchestration.
-    #[doc(hidden)]
     #[prost(string, repeated, tag = "115")]
     pub waived_handlers: Vec<String>,
     /// Whether this repaired handler waits for the answer of its instance.
-    #[doc(hidden)]
     #[prost(bool, tag = "116")]
     pub awaits_consent: bool,
     /// A timer may have won a race against the activities with lower numbers, so the server does not retry them.
-    #[doc(hidden)]
     #[prost(uint64, tag = "117")]
     pub retries_from: u64,
     /// Only for a handler: whether its work is settled in another way. No repair runs it again.
-    #[doc(hidden)]
     #[prost(bool, tag = "118")]
     pub is_waived: bool,
     /// True if a rewind of its instance will notify this handler. False for handlers that ended before command set 13.
-    #[doc(hidden)]
     #[prost(bool, tag = "119")]
     pub hears_of_waiver: bool,
     /// Task ids of the activities that a repair has sent again, although a timer may have won a race against them.
-    #[doc(hidden)]
     #[prost(int32, repeated, tag = "120")]
     pub overtaken_tasks: Vec<i32>,
     /// Only for a handler: whether a new start has taken the id of its instance, while its undoing was due.
-    #[doc(hidden)]
     #[prost(bool, tag = "121")]
     pub is_outdated: bool,
     /// Time of the last repair of a family that has changed this orchestration, or 0. No attempt from before it tries again.
-    #[doc(hidden)]
     #[prost(int64, tag = "122")]
     pub last_repair: i64,
     /// Set if somebody has cancelled or terminated the orchestration after a failure had already stopped it.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "123")]
     pub late_stop: Option<LateStop>,
     /// Number of the kept events when the compensation began. Its handler has got these, and no later ones.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "124")]
     pub events_of_handler: Option<u32>,
     /// The field `CompleteTurn::reports_ends` of the last turn.
-    #[doc(hidden)]
     #[prost(bool, tag = "125")]
     pub reports_ends: bool,
     /// Set while a fired timer waits for its turn, and holds the retries. That turn ends them for the activities below this number.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "126")]
     pub unanswered_timer: Option<u64>,
     /// A timer has fired beside the activities with lower numbers. The next thing that the code does ends their retries.
-    #[doc(hidden)]
     #[prost(uint64, tag = "127")]
     pub overtaken_below: u64,
     /// Set from the repair of a family until the turn that decides whether its steps run again.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "128")]
     pub repair_turn: Option<Box<RepairTurn>>,
     /// Set while a repair has removed requests from the history, and the code has neither made them again nor gone on without them.
-    #[doc(hidden)]
     #[prost(bool, tag = "129")]
     pub lacks_requests: bool,
     /// The generations that have continued as new and whose histories are still stored, the oldest first. They are not in
     /// `earlier`, because no child or message of theirs belongs to the current generation.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "130")]
     pub kept_generations: Vec<EarlierExecution>,
 }
@@ -321,7 +283,6 @@ pub struct TerminationCascade {
     #[prost(message, optional, tag = "1")]
     pub output: Option<Text>,
     /// Set if the orchestrations are cancelled instead.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "2")]
     pub cancel: Option<CancelRequest>,
 }

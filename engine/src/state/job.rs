@@ -98,15 +98,12 @@ pub struct JobSpec {
     #[prost(message, optional, tag = "7")]
     pub options: Option<RepairOptions>,
     /// The grace of a cancel, in nanoseconds.
-    #[doc(hidden)]
     #[prost(int64, tag = "8")]
     pub grace: i64,
     /// Whether a termination starts no handler.
-    #[doc(hidden)]
     #[prost(bool, tag = "9")]
     pub no_handler: bool,
     /// Whether the repair of a family lets the orchestrations that were undone start over.
-    #[doc(hidden)]
     #[prost(bool, tag = "10")]
     pub starts_over: bool,
 }
@@ -134,10 +131,8 @@ pub enum JobAction {
     /// Resets orchestrations to a step.
     Reset = 8,
     /// Cancels active orchestrations.
-    #[doc(hidden)]
     Cancel = 9,
     /// Repairs orchestrations with their families. The sender of `AdvanceJob` does this, because a family spans partitions.
-    #[doc(hidden)]
     Repair = 10,
 }
 
@@ -160,7 +155,6 @@ impl JobAction {
     ///
     /// The id of a handler begins with that of its order. So a second job for `id:order-*` would end the refunds that the first one
     /// has caused. The exception is a filter that asks for handlers: by their tag, their exact name or their exact ids.
-    #[doc(hidden)]
     pub fn skips_undoing(self, filter: &ListFilter, name: &str) -> bool {
         let is_named = filter.texts.iter().any(|text| match text.field() {
             TextField::Name => {
@@ -179,7 +173,6 @@ impl JobAction {
 
     /// Whether a job drops what an orchestration with this status has left running, and stores a
     /// [`LateStop`](super::LateStop). Its filter must name the status.
-    #[doc(hidden)]
     pub fn drops_unawaited(self, filter: &ListFilter, status: OrchestrationStatus) -> bool {
         matches!(self, JobAction::Terminate | JobAction::Cancel)
             && is_terminal(status)
@@ -200,7 +193,6 @@ impl JobAction {
     }
 
     /// The row of the action in the table of [`Phase::verdict`].
-    #[doc(hidden)]
     pub fn request(self) -> Request {
         match self {
             JobAction::Suspend => Request::Suspend,
@@ -303,81 +295,55 @@ pub enum SkipReason {
     /// The reset would deliver no such event as it should drop.
     NoSuchEvent = 14,
     /// A cancel waits for the open steps of the orchestration.
-    #[doc(hidden)]
     Cancelling = 15,
     /// The handler of the orchestration has not ended.
-    #[doc(hidden)]
     RunningHandler = 16,
     /// The orchestration is a handler, or a descendant of one.
-    #[doc(hidden)]
     Handler = 17,
     /// The handler of the orchestration has begun to undo its steps.
-    #[doc(hidden)]
     Undone = 18,
     /// The undoing of an ancestor includes the steps of the orchestration.
-    #[doc(hidden)]
     UndoneAncestor = 19,
     /// The undoing of the orchestration has not completed, and nobody has waived it.
-    #[doc(hidden)]
     DueUndoing = 20,
     /// The orchestration is a waived handler, or a descendant of one.
-    #[doc(hidden)]
     Waived = 21,
     /// The orchestration belongs to an undoing, and the restart would give it a new id.
-    #[doc(hidden)]
     CopyOfHandler = 22,
     /// The orchestration belongs to an undoing whose instance may have run again.
-    #[doc(hidden)]
     OutdatedHandler = 23,
     /// The name of the orchestration has the rule `once`.
-    #[doc(hidden)]
     RunsOnce = 24,
     /// The orchestration runs, and has an open activity, entity call or lock.
-    #[doc(hidden)]
     OpenStep = 25,
     /// The repair of a family knows nothing safe that it could do for the orchestration.
-    #[doc(hidden)]
     NeedsPerson = 26,
     /// The orchestration was undone, and the repair may not let it start over.
-    #[doc(hidden)]
     NeedsStartOver = 27,
     /// An activity from before the last steps has no result.
-    #[doc(hidden)]
     EarlierOpenStep = 28,
     /// A timer among the last steps has fired, or is overdue.
-    #[doc(hidden)]
     TimedOut = 29,
     /// The last steps have different names, and one of them may have lost a race before it began.
-    #[doc(hidden)]
     MixedSteps = 30,
     /// A timer or an event may have ended the code, and its SDK would not say so.
-    #[doc(hidden)]
     MayHaveEnded = 31,
     /// The orchestration had no room to keep an event.
-    #[doc(hidden)]
     EventsDropped = 32,
     /// The orchestration has failed, so its cancellation could no longer start its handler.
-    #[doc(hidden)]
     NeedsHandler = 33,
     /// The code has failed in the turn after a repair, before it requested the repeated steps.
-    #[doc(hidden)]
     InterruptedRepair = 34,
     /// The code could not get all unread events before its steps run again.
-    #[doc(hidden)]
     TooManyEvents = 35,
     /// Only a terminated orchestration can continue where it has stopped.
-    #[doc(hidden)]
     NotTerminated = 36,
     /// The orchestration was cancelled, so it must not continue where it has stopped.
-    #[doc(hidden)]
     Cancelled = 37,
     /// The handler of the orchestration has begun a step.
-    #[doc(hidden)]
     HandlerHasBegun = 38,
     /// The parent of this terminated child may have got its failure, or will get it.
-    #[doc(hidden)]
     ParentHasFailure = 39,
     /// A terminated child was purged, so it could only start from its beginning.
-    #[doc(hidden)]
     ChildPurged = 40,
 }

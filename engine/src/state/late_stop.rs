@@ -40,7 +40,6 @@ impl InstanceRecord {
     }
 
     /// Whether a cancellation, or else a termination, would change [`InstanceRecord::late_stop`].
-    #[doc(hidden)]
     pub fn takes_late_stop(&self, is_cancellation: bool) -> bool {
         let is_new = self.late_stop.is_none_or(|it| is_cancellation && !it.is_cancellation);
         is_new && self.is_stopped_by_failure()

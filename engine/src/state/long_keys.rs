@@ -13,7 +13,6 @@ use super::{GenerationRef, InstanceKey, InstanceRecord, LockOwner};
 pub(crate) const ID_BYTES: usize = 2048;
 
 /// Returns the size and the limit as a part of an error, if an id does not fit into a key.
-#[doc(hidden)]
 pub fn excess_id_bytes(id: &str) -> Option<String> {
     // A key needs two bytes for a NUL.
     let bytes = id.len() + id.matches('\0').count();

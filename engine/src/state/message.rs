@@ -93,31 +93,24 @@ pub enum MessageBody {
     #[prost(message, tag = "32")]
     TerminateChildren(TerminateChildrenMessage),
     /// Says that a handler has ended, or runs again.
-    #[doc(hidden)]
     #[prost(message, tag = "33")]
     HandlerChanged(HandlerMessage),
     /// Tells a cancelled orchestration that some of its descendants have ended.
-    #[doc(hidden)]
     #[prost(message, tag = "34")]
     ReceiptReturned(Receipt),
     /// The repaired handler with this id asks its instance whether it may run.
-    #[doc(hidden)]
     #[prost(string, tag = "35")]
     HandlerAsks(String),
     /// The instance agrees.
-    #[doc(hidden)]
     #[prost(message, tag = "36")]
     HandlerMayRun(()),
     /// The instance with this id has continued, which waives its handler.
-    #[doc(hidden)]
     #[prost(string, tag = "37")]
     HandlerWaived(String),
     /// A new start has replaced the instance with this id, whose handler is still due.
-    #[doc(hidden)]
     #[prost(string, tag = "38")]
     HandlerOutdated(String),
     /// A rewind has continued this child without its compensation, so its parent waits for a new result.
-    #[doc(hidden)]
     #[prost(message, tag = "39")]
     ChildContinues(ChildRef),
 }
@@ -136,11 +129,9 @@ pub struct StartMessage {
     #[prost(uint64, repeated, tag = "3")]
     pub repaired_generations: Vec<u64>,
     /// The field `InstanceRecord::ancestors` of the new orchestration.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "4")]
     pub ancestors: Option<Box<Ancestors>>,
     /// The first generation of the parent, if it has had an earlier one. Otherwise 0.
-    #[doc(hidden)]
     #[prost(uint64, tag = "5")]
     pub first_generation: u64,
 }
@@ -222,7 +213,6 @@ pub struct ChildResultMessage {
     #[prost(message, optional, tag = "3")]
     pub failure: Option<wire::TaskFailureDetails>,
     /// Set if the child has not completed, in a task hub with rules for handlers.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "4")]
     pub report: Option<Box<Report>>,
 }
@@ -242,15 +232,12 @@ pub struct TerminateMessage {
     #[prost(message, optional, tag = "3")]
     pub from: Option<ParentRef>,
     /// Set if the orchestration is cancelled instead.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "4")]
     pub cancel: Option<CancelRequest>,
     /// Set if a cancelled ancestor waits for the end.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "5")]
     pub receipt: Option<Receipt>,
     /// Whether the end starts no handler.
-    #[doc(hidden)]
     #[prost(bool, tag = "6")]
     pub no_handler: bool,
 }
@@ -265,21 +252,17 @@ pub struct TerminateChildrenMessage {
     #[prost(message, optional, tag = "2")]
     pub output: Option<Text>,
     /// Set if the orchestrations are cancelled instead.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "3")]
     pub cancel: Option<CancelRequest>,
     /// Set if a cancelled ancestor waits for the end.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "4")]
     pub receipt: Option<Receipt>,
     /// Whether the end starts no handler.
-    #[doc(hidden)]
     #[prost(bool, tag = "5")]
     pub no_handler: bool,
 }
 
 /// The new status of a handler. It goes to the instance that has ended, and from there to its parent.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct HandlerMessage {
     /// The handler.
@@ -321,15 +304,12 @@ pub struct RewindMessage {
     #[prost(message, optional, tag = "5")]
     pub options: Option<RepairOptions>,
     /// Set if the command `RepairFamily` has sent the message. It then decides instead of `need`.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "6")]
     pub plan: Option<Box<RepairPlan>>,
     /// Only in old logs: the reference that the child holds instead, if its start for this attempt was refused.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "7")]
     pub earlier_link: Option<ChildRef>,
     /// With a plan: the failure that the parent has taken back. It gets it again if the child no longer exists.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "8")]
     pub failure: Option<Box<wire::TaskFailureDetails>>,
 }

@@ -37,20 +37,15 @@ pub(crate) mod tombstone;
 mod unawaited;
 mod undoing;
 
-#[doc(hidden)]
 pub use backlog::Backlog;
-#[doc(hidden)]
 pub use cancel::{
     CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef, Receipt,
 };
-#[doc(hidden)]
 pub use child::EarlierChildren;
 pub use child::{ChildIndex, ChildRecord};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
-#[doc(hidden)]
 pub use end_rules::{EndRules, HandlerRule};
-#[doc(hidden)]
 pub use entity::entity_id_length;
 pub use entity::{
     CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
@@ -65,12 +60,9 @@ pub use job::{
     SkipReason, SkippedInstance,
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
-#[doc(hidden)]
 pub use late_stop::LateStop;
-#[doc(hidden)]
 pub use long_keys::excess_id_bytes;
 pub use message::{DeliveredRecord, MessageRecord};
-#[doc(hidden)]
 pub use name_pattern::NamePattern;
 pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
@@ -78,32 +70,23 @@ pub use permit::{
 };
 pub(crate) use phase::Rerun;
 pub use phase::is_terminal;
-#[doc(hidden)]
 pub use phase::{Phase, Request, Verdict};
 pub use repair::{
     EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
 };
-#[doc(hidden)]
 pub use repair::{KEPT_GENERATIONS_MAX, type_name};
-#[doc(hidden)]
 pub use repair_turn::{RepairTurn, RepeatedStep};
-#[doc(hidden)]
 pub use request_key::KeyKind;
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
 pub(crate) use retry::IndexedRetry;
-#[doc(hidden)]
 pub use retry::Retry;
 pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
-#[doc(hidden)]
 pub use tables::COLD_TABLES;
 pub use task::TaskRecord;
-#[doc(hidden)]
 pub use terms::TermIndex;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;
-#[doc(hidden)]
 pub use unawaited::Unawaited;
-#[doc(hidden)]
 pub use undoing::{Ancestors, Undoing};
 
 /// Format version that this build writes.

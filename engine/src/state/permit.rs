@@ -44,7 +44,6 @@ impl WorkLimits {
     }
 
     /// Returns a setting of the most specific limit that has it, for a name in lower case.
-    #[doc(hidden)]
     pub fn setting_of<T>(&self, name: &str, setting: fn(&own::Limit) -> Option<T>) -> Option<T> {
         let rules =
             self.limits.iter().filter_map(|it| Some((&it.settings.name, setting(&it.settings)?)));

@@ -182,7 +182,6 @@ impl Phase {
 
 impl InstanceRecord {
     /// Derives the phase. [`InstanceRecord::check_phase`] says which combinations of the fields occur.
-    #[doc(hidden)]
     pub fn phase(&self) -> Phase {
         let of_status = Phase::of_status(self.status());
         if self.cancel.is_none() {
@@ -199,7 +198,6 @@ impl InstanceRecord {
     }
 
     /// See [`Phase::accepts`].
-    #[doc(hidden)]
     pub fn accepts(&self, request: Request) -> bool {
         self.phase().accepts(request)
     }
@@ -261,31 +259,26 @@ impl InstanceRecord {
     }
 
     /// Whether the phase is [`Phase::Terminating`].
-    #[doc(hidden)]
     pub fn is_terminating(&self) -> bool {
         self.phase() == Phase::Terminating
     }
 
     /// See [`Phase::is_cancelling`].
-    #[doc(hidden)]
     pub fn is_cancelling(&self) -> bool {
         self.phase().is_cancelling()
     }
 
     /// Whether the phase is [`Phase::Undoing`].
-    #[doc(hidden)]
     pub fn awaits_handler(&self) -> bool {
         self.phase() == Phase::Undoing
     }
 
     /// Whether later events wait for a resume.
-    #[doc(hidden)]
     pub fn is_suspended(&self) -> bool {
         self.suspension.is_some()
     }
 
     /// Whether the workers cannot replay the history, or meet a bug.
-    #[doc(hidden)]
     pub fn is_held(&self) -> bool {
         self.hold.is_some()
     }
@@ -304,7 +297,6 @@ impl InstanceRecord {
 
     /// The cancel that a user, a deadline or an ancestor has requested. An undoing after a failure or a termination has a cancel
     /// too, but only to stop the steps.
-    #[doc(hidden)]
     pub fn requested_cancel(&self) -> Option<&CancelRecord> {
         match &self.undoing {
             Some(undoing) if !undoing.is_cancelled => None,
@@ -313,7 +305,6 @@ impl InstanceRecord {
     }
 
     /// Whether the orchestration is active, but will end as terminated.
-    #[doc(hidden)]
     pub fn is_being_terminated(&self) -> bool {
         let end = self.undoing.as_ref().map(|it| it.end.orchestration_status());
         self.is_terminating() || end == Some(OrchestrationStatus::Terminated)

@@ -10,7 +10,6 @@ use crate::command::StepControl;
 pub const EARLIER_EXECUTIONS_MAX: usize = 20;
 
 /// Maximum number of histories that an orchestration keeps from before a continue-as-new.
-#[doc(hidden)]
 pub const KEPT_GENERATIONS_MAX: u32 = 20;
 
 /// Maximum number of interventions that a generation remembers.
@@ -38,15 +37,12 @@ pub struct EarlierExecution {
     #[prost(uint64, tag = "6")]
     pub history_bytes: u64,
     /// Whether a next run has replaced it. Retention then deletes it like an instance.
-    #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub is_run: bool,
     /// Whether a repair has replaced it. Older versions have set neither this field nor `is_run`.
-    #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub is_repaired: bool,
     /// [`InstanceRecord::start_id`] of a run. With it, a waiting start finds its own result.
-    #[doc(hidden)]
     #[prost(string, optional, tag = "9")]
     pub start_id: Option<String>,
 }
@@ -75,18 +71,15 @@ pub struct Hold {
     #[prost(message, required, tag = "2")]
     pub failure: wire::TaskFailureDetails,
     /// The field `HoldTurn::is_bug` of the last turn.
-    #[doc(hidden)]
     #[prost(bool, tag = "3")]
     pub is_bug: bool,
     /// Whether the index of held orchestrations has this one. Version 0.1.2 has no such index.
-    #[doc(hidden)]
     #[prost(bool, tag = "4")]
     pub is_indexed: bool,
 }
 
 impl Hold {
     /// See [`type_name`].
-    #[doc(hidden)]
     pub fn error_name(&self) -> &str {
         type_name(&self.failure.error_type)
     }
@@ -95,7 +88,6 @@ impl Hold {
 /// Removes the module and the outer class from the type of an error, so that `com.shop.Order$MissingRate` becomes `MissingRate`.
 ///
 /// The index of held orchestrations depends on the result, so it must not change.
-#[doc(hidden)]
 pub fn type_name(error_type: &str) -> &str {
     error_type.rsplit(['.', '$', '+']).next().unwrap_or_default()
 }
@@ -139,7 +131,6 @@ pub struct NextAttempt {
 
 impl InstanceRecord {
     /// The generations whose histories are stored beside the current one, the oldest first.
-    #[doc(hidden)]
     pub fn replaced_executions(&self) -> Vec<&EarlierExecution> {
         let mut all: Vec<_> = self.earlier.iter().chain(&self.kept_generations).collect();
         all.sort_by_key(|it| it.generation);

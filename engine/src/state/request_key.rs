@@ -34,25 +34,20 @@ pub struct KeyRecord {
     #[prost(message, optional, tag = "7")]
     pub failure: Option<wire::TaskFailureDetails>,
     /// The encoded reply of a `Keyed` command.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "8")]
     pub reply: Bytes,
     /// The field `RequestKey::value_hash`.
-    #[doc(hidden)]
     #[prost(bytes = "bytes", tag = "9")]
     pub value_hash: Bytes,
     /// The number of a `KeyKind`.
-    #[doc(hidden)]
     #[prost(int32, tag = "10")]
     pub kind: i32,
     /// Number of the undelivered events that the event's new run has dropped.
-    #[doc(hidden)]
     #[prost(uint32, tag = "11")]
     pub dropped_events: u32,
 }
 
 /// Says whether a key can be evicted: deleted before its expiry, because a new key has no room.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum KeyKind {

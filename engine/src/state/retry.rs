@@ -43,7 +43,6 @@ pub(crate) struct IndexedRetry {
 /// counts the attempts. So the lower half names the activity, and the later attempts of a generation are its last rows.
 impl ActionKey {
     /// What each further attempt adds to the number.
-    #[doc(hidden)]
     pub const ATTEMPT: u64 = 1 << 32;
 
     pub(crate) fn first_number(&self) -> u64 {

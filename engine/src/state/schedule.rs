@@ -47,11 +47,9 @@ pub struct ScheduleRecord {
     #[prost(message, required, tag = "12")]
     pub omitted: own::OmittedRuns,
     /// The planned times without a run since the last start of a run.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "13")]
     pub gap: Option<own::ScheduleGap>,
     /// The last gap that was long enough to tell people. While it is open, it equals `gap`.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "14")]
     pub long_gap: Option<own::ScheduleGap>,
 }

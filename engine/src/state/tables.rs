@@ -146,7 +146,6 @@ pub(crate) static HELD_INSTANCES: Table<(u32, String, String), ()> = Table::new(
 
 /// The first bytes of the tables that grow with the stored instances. A node may keep their rows in cold files, which are slower to
 /// read. Timers, queues and everything else that a new leader reads completely must not be here.
-#[doc(hidden)]
 pub static COLD_TABLES: &[u8] = &[
     INSTANCES.prefix()[0],
     HISTORY_BY_INSTANCE.prefix()[0],

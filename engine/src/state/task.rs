@@ -45,15 +45,12 @@ pub struct TaskRecord {
     #[prost(uint32, tag = "70")]
     pub lost_deliveries: u32,
     /// Whether the orchestration is being cancelled. No worker gets the activity then, but a result still counts.
-    #[doc(hidden)]
     #[prost(bool, tag = "71")]
     pub is_cancelled: bool,
     /// Whether `Unawaited::carried` counts the activity.
-    #[doc(hidden)]
     #[prost(bool, tag = "72")]
     pub is_carried: bool,
     /// Set if an attempt has failed, and the server retries the activity.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "73")]
     pub retry: Option<Box<Retry>>,
 }
@@ -70,7 +67,6 @@ impl TaskRecord {
     }
 
     /// See [`Retry::has_ended`].
-    #[doc(hidden)]
     pub fn has_ended_retries(&self) -> bool {
         self.retry.as_ref().is_some_and(|it| it.has_ended)
     }

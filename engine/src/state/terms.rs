@@ -25,7 +25,6 @@ pub(crate) const CREATED: u8 = 0;
 pub(crate) const ENDED: u8 = 1;
 
 /// Progress of the scan that adds the orchestrations of older versions to the search index.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct TermIndex {
     /// The last orchestration that the scan has read. Unset after the end of the scan.

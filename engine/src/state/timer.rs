@@ -25,15 +25,12 @@ pub struct TimerRecord {
     #[prost(message, optional, tag = "20")]
     pub operation: Option<Operation>,
     /// Whether the orchestrator has answered a failed step only with timers, as a retry policy does.
-    #[doc(hidden)]
     #[prost(bool, tag = "6")]
     pub is_retry_pause: bool,
     /// Set if the timer's turn has also begun a step, whose timeout it may be: the first number of this turn, plus 1.
-    #[doc(hidden)]
     #[prost(uint64, tag = "7")]
     pub limited_steps: u64,
     /// The timer is older than the steps from this number on, so it is not their timeout. 0 if that is unknown.
-    #[doc(hidden)]
     #[prost(uint64, tag = "8")]
     pub later_steps: u64,
 }
@@ -51,9 +48,7 @@ pub enum TimerKind {
     /// Deletes the expired request ids of signals (R5.14), or the expired idempotency keys, of a task hub.
     Forget = 11,
     /// Ends a pause of the events that wait for an open step.
-    #[doc(hidden)]
     Backlog = 12,
     /// Ends the pause of the retried activity with the same key.
-    #[doc(hidden)]
     Retry = 13,
 }

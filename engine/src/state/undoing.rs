@@ -73,7 +73,6 @@ impl InstanceRecord {
     /// Returns the id of the handler for which a purge must wait.
     ///
     /// A child whose undoing is due keeps its id occupied. Otherwise its parent's retry would find the id free, and pay again.
-    #[doc(hidden)]
     pub fn handler_before_purge(&self) -> Option<&String> {
         self.due_handler().filter(|_| self.parent.is_some())
     }
@@ -90,13 +89,11 @@ impl InstanceRecord {
     }
 
     /// Whether the orchestration is a handler, and not only a descendant of one.
-    #[doc(hidden)]
     pub fn is_handler(&self) -> bool {
         self.handler_of.is_some() && self.parent.is_none()
     }
 
     /// Whether this is a handler whose undoing is due.
-    #[doc(hidden)]
     pub fn is_due(&self, rules: &EndRules) -> bool {
         self.is_handler()
             && rules.is_undoing(self)

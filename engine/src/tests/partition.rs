@@ -48,7 +48,7 @@ impl Outcome {
 
 /// Applies an encoded command and writes its changes to the rows.
 pub(crate) fn apply_command(rows: &mut Rows, stamp: Stamp, command: &Bytes) -> (Outcome, Changes) {
-    let applied = apply(rows, stamp, command);
+    let applied = apply(rows, stamp, stamp.now, command);
     write(rows, &applied.changes);
     let outcome = Outcome {
         result: decode_answer(applied.reply).expect("the reply of a command decodes"),

@@ -5,7 +5,7 @@ use durahub_proto::own;
 use super::partition::{Rows, write};
 use super::*;
 use crate::time::timestamp;
-use crate::{InstanceSizes, Stamp, apply_with_clock, calendar};
+use crate::{InstanceSizes, Stamp, apply, calendar};
 
 const HOUR: i64 = 3600 * SECOND;
 
@@ -20,7 +20,7 @@ impl Partition {
         self.stamp =
             Stamp { now: self.stamp.now.max(clock), seed: 0, sequence: self.stamp.sequence + 1 };
         let command = command.into_bytes_for(command_set, &InstanceSizes::DEFAULT);
-        let applied = apply_with_clock(&self.rows, self.stamp, clock, &command);
+        let applied = apply(&self.rows, self.stamp, clock, &command);
         write(&mut self.rows, &applied.changes);
     }
 

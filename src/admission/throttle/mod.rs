@@ -43,10 +43,6 @@ use tonic::metadata::MetadataValue;
 pub use request_memory::{HEADER_BYTES, windows};
 pub use reservation::{RequestReservation, ResponseReservation};
 // The names of released versions.
-pub use CallThrottle as CallLimits;
-pub use RequestReservation as RequestPermit;
-pub use ResponseReservation as ResponsePermit;
-pub use ThrottleSettings as ThrottleLimits;
 
 use crate::auth::{CallRule, Requirement, call_authorization};
 use crate::clock::Clock;

@@ -9,8 +9,6 @@ use crate::api::Api;
 use crate::engine::command::ForceTerminate;
 use crate::engine::{Command, HubId, Reply};
 
-const LOG_TARGET: &str = "durahub::api::force_terminate";
-
 /// Maximum number of ids in one request (R2.88, R2.98).
 pub(crate) const BATCH_IDS: usize = 500;
 /// Maximum number of orchestrations that one command terminates. The number is small, because the command also deletes
@@ -41,7 +39,6 @@ impl Api {
         let ended = ids.len() - remaining.len();
         let hub = self.0.dispatch.hub_name(hub);
         tracing::info!(
-            target: LOG_TARGET,
             %hub,
             ended,
             left = remaining.len(),

@@ -36,8 +36,6 @@ use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
 use crate::partition::reader;
 use crate::partition::state_machine::Partition;
 
-const LOG_TARGET: &str = "durahub::api::purge";
-
 /// Maximum number of instances that one command purges or one read examines.
 const STEP: usize = 32;
 /// Number of partitions that a purge by filter processes at the same time.
@@ -125,7 +123,7 @@ impl Api {
             }
         };
         let (hub, complete) = (self.0.dispatch.hub_name(hub), !is_cut_short);
-        tracing::info!(target: LOG_TARGET, %hub, count, kept, recursive, complete, "instances purged");
+        tracing::info!(%hub, count, kept, recursive, complete, "instances purged");
         Ok(wire::PurgeInstancesResponse {
             deleted_instance_count: i32::try_from(count).unwrap_or(i32::MAX),
             is_complete: Some(complete),

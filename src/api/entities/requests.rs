@@ -16,8 +16,6 @@ use crate::engine::state::entity_id;
 use crate::engine::time::nanos;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Rejection, Reply};
 
-const LOG_TARGET: &str = "durahub::api::entities";
-
 /// If the ids of a signal and of its entity are longer together, a hash replaces that of the signal.
 const SIGNAL_IDS_BYTES: usize = 2000;
 
@@ -80,7 +78,6 @@ impl Api {
             }
         }
         tracing::info!(
-            target: LOG_TARGET,
             hub = %self.0.dispatch.hub_name(hub),
             instance,
             ended_operations = response.ended_operations,

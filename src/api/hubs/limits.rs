@@ -16,8 +16,6 @@ use crate::input::choice::most_similar;
 use crate::partition::state_machine::EngineView;
 use crate::policy::retries;
 
-const LOG_TARGET: &str = "durahub::api::limits";
-
 /// Maximum time that a list of limits waits for a read of other nodes.
 pub(crate) const REPORT_TIME: Duration = Duration::from_secs(3);
 /// Number of counters that one read adds up. The metadata group applies no commands during a read.
@@ -64,7 +62,6 @@ impl Api {
             changes_end_rules |= limit.deadline() != old.and_then(|it| it.settings.deadline())
                 || limit.once != old.and_then(|it| it.settings.once);
             tracing::info!(
-                target: LOG_TARGET,
                 hub = hub_name,
                 kind = limit.kind_name(),
                 %limit,

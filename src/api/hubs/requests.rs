@@ -23,8 +23,6 @@ use crate::policy::handlers::is_handler;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
 use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
-const LOG_TARGET: &str = "durahub::api::hubs";
-
 /// Maximum length of a task hub's name, in characters.
 const HUB_NAME_LENGTH: usize = 64;
 
@@ -70,10 +68,10 @@ impl Api {
                 match class {
                     // Task hubs from the configuration are no news to the operator, so `debug` is enough.
                     AdmissionClass::Always => {
-                        tracing::debug!(target: LOG_TARGET, hub = name, id, "task hub created")
+                        tracing::debug!(hub = name, id, "task hub created")
                     }
                     _ => {
-                        tracing::info!(target: LOG_TARGET, hub = name, id, recreate, "task hub created")
+                        tracing::info!(hub = name, id, recreate, "task hub created")
                     }
                 }
                 Ok(id)
@@ -98,7 +96,6 @@ impl Api {
         };
         if let Err(error) = closing.await {
             tracing::warn!(
-                target: LOG_TARGET,
                 %error,
                 "cannot close a deleted task hub now; the hub deletion will close it"
             );
@@ -157,7 +154,7 @@ impl Api {
         if self.read_hub(name).await?.is_some() {
             let command = Command::DeleteHub(DeleteHub { name: name.to_owned() });
             propose(&self.0.metadata, command).await?;
-            tracing::info!(target: LOG_TARGET, hub = name, "task hub deleted");
+            tracing::info!(hub = name, "task hub deleted");
         }
         self.close_deleted_hub(name).await;
         Ok(())
@@ -245,7 +242,7 @@ impl Api {
         if has_handlers {
             self.copy_end_rules(id).await?;
         }
-        tracing::info!(target: LOG_TARGET, hub = name, changes = ?values, "settings of the task hub changed");
+        tracing::info!(hub = name, changes = ?values, "settings of the task hub changed");
         let hub = self.read_hub(name).await?.ok_or_else(not_found)?;
         if is_frozen.is_some_and(|is_frozen| is_frozen != hub.is_frozen()) {
             self.freeze_partitions(id, hub.is_frozen()).await?;

@@ -23,8 +23,6 @@ use crate::engine::state::KeyRecord;
 use crate::engine::{Command, InstanceKey, Rejection, Reply};
 use crate::input::payload;
 
-const LOG_TARGET: &str = "durahub::api::starts";
-
 /// A request to start an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -222,7 +220,7 @@ pub(crate) async fn send_event(
     let mut sent = SentEvent { instance_id: id, has_started: false, warnings: Vec::new() };
     match hub.api.propose_event(event, key).await? {
         Ok(Reply::EventsDropped { count }) => {
-            tracing::warn!(target: LOG_TARGET, hub = %hub.name, instance = sent.instance_id, count, "a new instance has dropped events that no worker had received");
+            tracing::warn!(hub = %hub.name, instance = sent.instance_id, count, "a new instance has dropped events that no worker had received");
             let events = if count == 1 { "event" } else { "events" };
             sent.has_started = true;
             sent.warnings.push(format!("the new instance has dropped {count} {events} that no worker had received before the end of the old one; send again what is still needed"));

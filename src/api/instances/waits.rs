@@ -22,8 +22,6 @@ use crate::partition::reader::{self, PartitionReader};
 use crate::partition::state_machine::Partition;
 use crate::partition::watch::{Awaited, InstanceWatch, WaitCondition};
 
-const LOG_TARGET: &str = "durahub::api::waits";
-
 /// Maximum time that a client's call waits for an instance that does not exist (R2.36).
 const UNKNOWN_WAIT: Duration = Duration::from_secs(30);
 /// While a partition has no leader, a waiting call looks for one at this interval.
@@ -93,7 +91,7 @@ impl<'a> Watch<'a> {
             }
         };
         let Some(registration) = &mut self.registration else { return Ok(()) };
-        tracing::debug!(target: LOG_TARGET, instance = %at.instance, "a call waits");
+        tracing::debug!(instance = %at.instance, "a call waits");
         let is_notified = tokio::select! {
             () = registration.notified() => true,
             () = without_notification => false,

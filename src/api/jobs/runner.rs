@@ -25,8 +25,6 @@ use crate::engine::{Command, HubId, Reply};
 use crate::partition::leads;
 use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
 
-const LOG_TARGET: &str = "durahub::api::job_runner";
-
 /// A new job waits for this time in nanoseconds, so that its user can undo a mistake.
 pub(crate) const UNDO_TIME: i64 = 10 * SECOND;
 
@@ -74,7 +72,7 @@ impl Api {
                 if last_warning.is_none_or(|time| time.elapsed() > 60 * RETRY_PAUSE) {
                     last_warning = Some(Instant::now());
                     let (hub, reason) = (self.0.dispatch.hub_name(hub), status.message());
-                    tracing::warn!(target: LOG_TARGET, %hub, job = number, reason, "the job cannot continue now, and will try again");
+                    tracing::warn!(%hub, job = number, reason, "the job cannot continue now, and will try again");
                 }
                 RETRY_PAUSE
             });
@@ -103,7 +101,7 @@ impl Api {
         let Some(partition) = unfinished.front().cloned() else {
             let command = SetJobState { hub, number, state: JobState::Finished.into() };
             // The command makes `run_jobs` drop this future, so the log line comes first.
-            tracing::info!(target: LOG_TARGET, hub = %self.0.dispatch.hub_name(hub), job = number, "job finished");
+            tracing::info!(hub = %self.0.dispatch.hub_name(hub), job = number, "job finished");
             return propose(&self.0.metadata, Command::SetJobState(command))
                 .await
                 .map(|_| RETRY_PAUSE);

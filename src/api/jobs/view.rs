@@ -30,8 +30,6 @@ use crate::engine::{Command, InstanceKey, Reply};
 
 pub(crate) use crate::engine::state::JobState;
 
-const LOG_TARGET: &str = "durahub::api::model::jobs";
-
 /// A dry run stops counting after this many pages, so that the user does not wait long.
 const COUNTED_PAGES: usize = 20;
 
@@ -381,7 +379,6 @@ impl Api {
         {
             Reply::Job { number } => {
                 tracing::info!(
-                    target: LOG_TARGET,
                     hub = hub.name,
                     job = number,
                     action = request.action.name(),
@@ -407,7 +404,7 @@ impl Api {
         }
         let command = SetJobState { hub: hub.id, number, state: state.into() };
         propose(&self.0.metadata, Command::SetJobState(command)).await?;
-        tracing::info!(target: LOG_TARGET, hub = hub.name, job = number, ?state, "state of the job changed");
+        tracing::info!(hub = hub.name, job = number, ?state, "state of the job changed");
         Ok(())
     }
 }

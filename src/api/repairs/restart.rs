@@ -13,8 +13,6 @@ use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
 use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
 use crate::engine::{Command, HubId, InstanceKey, Reply};
 
-const LOG_TARGET: &str = "durahub::api::restart";
-
 impl HubView {
     /// Only the refusal of the preview is set.
     pub(crate) async fn preview_restart(
@@ -66,7 +64,6 @@ impl Api {
         match self.propose(hub, &target, command).await? {
             Reply::Started { instance } => {
                 tracing::info!(
-                    target: LOG_TARGET,
                     hub = %self.0.dispatch.hub_name(hub),
                     partition = %self.0.partitions.of(hub, &instance).id(),
                     instance,

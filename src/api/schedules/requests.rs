@@ -16,8 +16,6 @@ use crate::engine::state::{PlannedRun, WAITING_RUNS_MAX};
 use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
 use crate::input::cron;
 
-const LOG_TARGET: &str = "durahub::api::schedules";
-
 /// With this length of a name, the id of each run has at most 100 characters.
 const NAME_LENGTH: usize = 64;
 /// Maximum size of the settings, in bytes. Each run writes the record of its schedule again.
@@ -109,7 +107,6 @@ impl Api {
         check_name_length(name)?;
         let reply = self.propose(hub, name, command).await?;
         tracing::info!(
-            target: LOG_TARGET,
             hub = %self.0.dispatch.hub_name(hub),
             partition = %self.0.partitions.of(hub, name).id(),
             schedule = name,

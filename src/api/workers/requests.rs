@@ -12,8 +12,6 @@ use crate::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerStream};
 use crate::engine::{HubId, read};
 use crate::partition::state_machine::EngineView;
 
-const LOG_TARGET: &str = "durahub::api::workers";
-
 /// Interval at which an open worker stream checks that its task hub still exists.
 const HUB_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -27,7 +25,6 @@ struct LogOnDrop {
 impl Drop for LogOnDrop {
     fn drop(&mut self) {
         tracing::info!(
-            target: LOG_TARGET,
             hub = self.hub,
             worker = self.worker,
             address = self.address,
@@ -43,7 +40,6 @@ impl Api {
         // A limit of 0 means that the worker has set none. The log line omits such limits.
         let limit = |stated: i32| (stated > 0).then_some(stated);
         tracing::info!(
-            target: LOG_TARGET,
             hub = name,
             worker = worker.name,
             address = worker.address,

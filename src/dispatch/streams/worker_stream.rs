@@ -53,7 +53,6 @@ pub struct StreamRequest {
     /// The client that a proxy has named. Empty without a proxy.
     pub forwarded_for: String,
     /// Whether the filters come from a header. An empty list then accepts nothing, whatever the SDK.
-    #[doc(hidden)]
     pub states_names: bool,
 }
 

@@ -40,7 +40,7 @@ struct TwoTokens {
 
 impl TwoTokens {
     async fn start(args: &[&str]) -> TwoTokens {
-        let log = "--log-level=info,durahub::api::waits=debug,durahub::dispatch::streams=debug";
+        let log = "--log-level=info,durahub::api::instances::waits=debug,durahub::dispatch::streams=debug";
         let secured = SecuredServer::start(&[&[log], args].concat()).await;
         let connection = Client::over(secured.channel(None)).in_hub("a");
         let [long_token, short_token] = ["expires = 2200-01-01", ""].map(|expiry| {

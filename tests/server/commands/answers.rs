@@ -70,7 +70,9 @@ async fn a_wait_that_ends_early_says_where_to_wait_again() {
 /// R2.36. The simulation checks that such a wait can last longer than that for a missing instance.
 #[tokio::test]
 async fn a_wait_that_began_before_the_start_gets_the_result() {
-    let server = TestServer::start_with_args(&["--log-level=info,durahub::api::waits=debug"]).await;
+    let server =
+        TestServer::start_with_args(&["--log-level=info,durahub::api::instances::waits=debug"])
+            .await;
     let (client, _worker) = (server.client(), greeter(&server));
     let mut rpc = client.rpc();
     let request = wire::GetInstanceRequest { instance_id: "a".into(), ..Default::default() };

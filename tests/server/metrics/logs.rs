@@ -78,7 +78,7 @@ async fn logs_name_hub_partition_and_instance_but_no_payload() {
         let is_ours = ["durahub::dispatch", "durahub::api"].map(|own| target.starts_with(own));
         is_ours.contains(&true) && line["hub"].is_number()
     };
-    assert!(lines.iter().any(|line| line["target"] == "durahub::api::workers"));
+    assert!(lines.iter().any(|line| line["target"] == "durahub::api::workers::requests"));
     assert_eq!(lines.iter().find(numbered), None);
     let led = lines.iter().filter(|line| line["message"] == "leading");
     assert!(led.filter(|line| !line["partition"].is_null()).count() >= 8, "{log}");

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::read_ahead::ReadAhead;
 
 /// The progress of the check of all stored rows.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct CheckProgress {
     checked: AtomicU64,

@@ -38,7 +38,13 @@ fn text(bytes: &[u8]) -> String {
 impl StateMachine for Counters {
     type Effect = String;
 
-    fn apply(&self, rows: &dyn Rows, stamp: Stamp, command: &Bytes) -> ApplyOutcome<String> {
+    fn apply(
+        &self,
+        rows: &dyn Rows,
+        stamp: Stamp,
+        _: i64,
+        command: &Bytes,
+    ) -> ApplyOutcome<String> {
         let command = text(command);
         let words: Vec<&str> = command.split(' ').collect();
         let mut changes = Changes::new();

@@ -120,24 +120,19 @@ pub struct ListFilter {
     #[prost(bool, optional, tag = "20")]
     pub is_retrying: Option<bool>,
     /// Whether the conditions about errors also test all inner errors.
-    #[doc(hidden)]
     #[prost(bool, tag = "21")]
     pub tests_inner_errors: bool,
     /// Lists only orchestrations with one of these `END_CAUSES`.
-    #[doc(hidden)]
     #[prost(string, repeated, tag = "22")]
     pub causes: Vec<String>,
     /// Lists only orchestrations that are at a step with such a name. `is_retrying` then tests only these steps.
-    #[doc(hidden)]
     #[prost(message, repeated, tag = "23")]
     pub steps: Vec<TextPattern>,
     /// True lists only the handlers that a person must repair or waive, false only the other orchestrations.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "24")]
     pub is_due: Option<bool>,
     /// True lists only handlers, false only the other orchestrations. The child of a handler is no handler.
     // For an optional `bool`, prost would add a public method.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "25")]
     pub is_handler: Option<bool>,
 }

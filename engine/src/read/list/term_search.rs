@@ -21,7 +21,6 @@ pub(super) const SORTED_MAX: usize = 512;
 const ROWS_PER_RECORD: usize = 32;
 
 /// Returns how much of the search index is built, from 0 to 100 percent. It is 100 only for a complete index.
-#[doc(hidden)]
 pub fn search_index_percent(view: &dyn View) -> u8 {
     match TERM_INDEX.get(view, ()) {
         None => 0,

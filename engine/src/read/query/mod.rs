@@ -195,15 +195,12 @@ pub struct StateAnswer {
     #[prost(uint64, optional, tag = "2")]
     pub too_large: Option<u64>,
     /// Only [`GetState`] sets this field.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "3")]
     pub end: Option<Box<EndState>>,
     /// Only [`GetListedStates`] sets this field, together with the excerpts.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "4")]
     pub notes: Option<Box<super::ListNotes>>,
     /// Only [`GetState`] sets this field.
-    #[doc(hidden)]
     #[prost(message, optional, boxed, tag = "5")]
     pub hold: Option<Box<Hold>>,
 }
