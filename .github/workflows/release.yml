@@ -1,4 +1,4 @@
-# Builds, tests and publishes all packages for a tag such as v0.1.3. docs/internals/releases.md#publish-a-release
+# Builds, tests and publishes all packages for a tag such as v0.1.4. docs/internals/releases.md#publish-a-release
 # lists what the repository needs for this. A manual run builds and tests everything, and publishes nothing.
 name: Release
 

@@ -32,7 +32,7 @@
     <dependency>
       <groupId>durahub</groupId>
       <artifactId>durahub-junit</artifactId>
-      <version>0.1.3</version>
+      <version>0.1.4</version>
       <scope>test</scope>
     </dependency>
     <dependency>

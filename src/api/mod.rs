@@ -187,17 +187,6 @@ impl Api {
         self.0.metadata.supports(feature)
     }
 
-    /// Fails until all nodes know a feature. `what` names it for the user.
-    fn require(&self, feature: Feature, what: &str) -> Result<(), Status> {
-        match self.supports(feature) {
-            true => Ok(()),
-            false => Err(ErrorReason::UpgradePending.error(format!(
-                "{what} needs a newer version on all nodes; finish the upgrade, or start each node that is down and has not \
-                 reported its version"
-            ))),
-        }
-    }
-
     /// What `Hello` announces (R10.1).
     pub(crate) fn extensions(&self) -> Extensions {
         let policy = self.0.settings.policy.get();

@@ -8,7 +8,7 @@ use super::hold_on::{self, HoldOn};
 use super::limit_options::OFF;
 use super::retention::{parse_retention, retention_text};
 use super::{InstancePolicy, handlers, idle_entities};
-use crate::engine::command::{Feature, RetentionTime, SetHubSettings};
+use crate::engine::command::{RetentionTime, SetHubSettings};
 use crate::engine::state::{HubRecord, KEPT_GENERATIONS_MAX};
 
 /// Allowed retention times in milliseconds: one second to ten years.
@@ -112,12 +112,6 @@ pub(crate) fn hold_on(hub: &HubRecord) -> HoldOn<'_> {
 
 pub(crate) fn kept_generations(hub: &HubRecord) -> u32 {
     hub.settings.get(KEEP_GENERATIONS).and_then(|it| it.parse().ok()).unwrap_or(0)
-}
-
-/// Returns the settings of a change that an older leader would ignore, each with its feature.
-pub(crate) fn needed_features(change: &SetHubSettings) -> impl Iterator<Item = (&str, Feature)> {
-    let all = [(HOLD_ON, Feature::HeldBugs), (KEEP_GENERATIONS, Feature::KeptGenerations)];
-    all.into_iter().filter(|(name, _)| change.values.get(*name).is_some_and(|it| !it.is_empty()))
 }
 
 /// Returns a warning if the settings of a task hub contradict each other.

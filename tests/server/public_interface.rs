@@ -1,5 +1,8 @@
-//! The public interface only grows. `public_interface.txt` lists what releases have offered, and nothing of it may be
-//! missing. `tests/tools/dashboard/api-v1.txt` does the same for the REST API.
+//! Nothing that a release has offered disappears by mistake. `public_interface.txt` lists these entries, and
+//! `tests/tools/dashboard/api-v1.txt` does the same for the REST API.
+//!
+//! An entry may go if the changelog of the coming release names it. For `flag durahub hub limit --lease`, write
+//! `durahub hub limit --lease` under the heading Removed.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test server public_interface` adds the new entries before a release.
 
@@ -161,12 +164,33 @@ async fn nothing_that_a_release_has_offered_is_missing() {
     add_json_output(&mut offered).await;
     let mut promised: Entries =
         fs::read_to_string(project(LIST)).unwrap().lines().map(str::to_owned).collect();
+    let changelog = fs::read_to_string(project("CHANGELOG.md")).unwrap();
+    promised.retain(|entry| offered.contains(entry) || !is_named_in(&changelog, entry));
     let missing: Vec<_> = promised.difference(&offered).collect();
-    assert!(missing.is_empty(), "programs may rely on these entries of {LIST}: {missing:#?}");
+    assert!(
+        missing.is_empty(),
+        "programs may rely on these entries of {LIST}; keep them, or name them under Removed in the changelog: {missing:#?}"
+    );
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         promised.extend(offered);
         fs::write(project(LIST), promised.iter().map(|it| format!("{it}\n")).collect::<String>())
             .unwrap();
     }
     assert!(promised.len() > 500, "{LIST} is incomplete");
+}
+
+/// Whether the section Removed of the newest release has an entry as code, without the word for its kind.
+fn is_named_in(changelog: &str, entry: &str) -> bool {
+    let release = changelog.split("\n## ").nth(1).unwrap();
+    let removed = release.split("\n### ").find(|section| section.starts_with("Removed"));
+    let (_kind, name) = entry.split_once(' ').unwrap();
+    removed.is_some_and(|section| section.contains(&format!("`{name}`")))
+}
+
+#[test]
+fn only_the_removals_of_the_newest_release_excuse_an_entry() {
+    let changelog =
+        "# Changelog\n## 3\n### Added\n`a`\n### Removed\n`b` and c\n## 2\n### Removed\n`d`";
+    let excused = ["a", "b", "c", "d"].map(|it| is_named_in(changelog, &format!("setting {it}")));
+    assert_eq!(excused, [false, true, false, false]);
 }

@@ -488,7 +488,7 @@ mod tests {
     #[test]
     fn a_newer_format_is_refused_whatever_its_other_fields_are() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("node"), r#"{"format": 10, "name": "x"}"#).unwrap();
+        fs::write(dir.path().join("node"), r#"{"format": 11, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
         assert!(matches!(error, StartError::NewerFormat { found: 10, known: 9, .. }), "{error}");
     }

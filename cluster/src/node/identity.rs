@@ -16,11 +16,11 @@ use crate::transport::PROTOCOL;
 
 /// Newest format of the data folder that this version can read. A folder gets it when all nodes of the cluster know it.
 ///
-/// Formats 5 to 7, and 9, add no files. But an older version would misread their rows and their log, and must refuse them.
-pub const FORMAT: u32 = 9;
+/// Formats 5 to 7, 9 and 10 add no files. But an older version would misread their rows and their log, and must refuse them.
+pub const FORMAT: u32 = 10;
 
 /// Newest format of the release that has the baseline command set.
-pub(super) const BASELINE_FORMAT: u32 = 8;
+pub(super) const BASELINE_FORMAT: u32 = 9;
 
 /// First format that may have cold files.
 pub(crate) const COLD_FORMAT: u32 = 8;

@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>durahub</groupId>
   <artifactId>durahub-junit</artifactId>
-  <version>0.1.3</version>
+  <version>0.1.4</version>
   <description>A JUnit 5 extension that gives each test its own Durahub server</description>
 
   <licenses>

@@ -22,7 +22,7 @@ macro_rules! features {
 }
 
 /// The command set of the last release. No older release can share a cluster with this build.
-pub const BASELINE_COMMAND_SET: u32 = 13;
+pub const BASELINE_COMMAND_SET: u32 = 14;
 
 // Add a line for each new command, and for each new field that changes the result of a command. Its number must be higher
 // than `BASELINE_COMMAND_SET`.

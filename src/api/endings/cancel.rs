@@ -183,9 +183,7 @@ impl Api {
         id: &str,
         action: Action,
     ) -> Result<bool, Status> {
-        if !matches!(action, Action::Cancel | Action::Terminate)
-            || !self.supports(Feature::LateRequests)
-        {
+        if !matches!(action, Action::Cancel | Action::Terminate) {
             return Ok(false);
         }
         let Some(record) = self.record(hub, id).await? else { return Ok(false) };

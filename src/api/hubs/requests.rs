@@ -208,9 +208,6 @@ impl Api {
         let not_found = || ErrorReason::HubNotFound.error(format!("Task hub not found: {name}"));
         let HubRecord { id, settings, .. } = self.read_hub(name).await?.ok_or_else(not_found)?;
         let mut change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
-        for (setting, feature) in hub_settings::needed_features(&change) {
-            self.require(feature, &format!("the setting {setting}"))?;
-        }
         if change.values.keys().any(|name| name.starts_with(idle_entities::PREFIX))
             && IdleRules::after(&settings, &change.values).count() > RULES_MAX
         {

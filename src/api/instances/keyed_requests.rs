@@ -121,8 +121,7 @@ impl Api {
         request: wire::RaiseEventRequest,
         key: IdempotencyKey,
     ) -> Result<(), Status> {
-        let is_kept_after_end = self.supports(Feature::LateRequests);
-        let event = SendEvent { hub, request, is_kept_after_end, ..Default::default() };
+        let event = SendEvent { hub, request, is_kept_after_end: true, ..Default::default() };
         match self.propose_event(event, Some(key)).await? {
             Ok(_) | Err(Rejection::Ended { .. }) => Ok(()),
             Err(rejection) => Err(status::from_rejection(rejection)),

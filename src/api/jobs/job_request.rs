@@ -180,9 +180,6 @@ impl HubView {
         self.api.limits().check_name("step", step).map_err(Status::invalid_argument)?;
         self.api.check_payload("payload", request.payload.clone().map(Text::from).as_ref())?;
         self.grace_of(request)?;
-        if request.to_end {
-            self.api.require(command::Feature::ResetsToEnd, "a reset to the end")?;
-        }
         Err(Status::invalid_argument(match request.rate {
             Some(rate) if !(1..=RATE_MAX).contains(&rate) => {
                 format!("rate: {rate} is out of range; use 1 to {RATE_MAX}")

@@ -77,7 +77,7 @@ impl Api {
         mut request: FamilyRequest,
     ) -> Result<FamilyPlan, Status> {
         let hub = request.hub;
-        request.options.has_repair_turn = self.supports(Feature::RepairTurns);
+        request.options.has_repair_turn = true;
         let mut ancestors = self.line_of_ancestors(hub, id).await?;
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.
         while let Some((top, record)) = ancestors.last() {

@@ -115,9 +115,6 @@ impl Api {
         hub: HubId,
         options: RepairOptions,
     ) -> Result<RepairOptions, Status> {
-        if options.to_end {
-            self.require(Feature::ResetsToEnd, "a reset to the end")?;
-        }
         let limits = self.stored_limits(hub).await?;
         // A terminated child that waited for a turn of its parent would refuse events meanwhile, and the retention could delete it.
         let defers_children = !options.to_end

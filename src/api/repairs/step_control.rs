@@ -196,7 +196,6 @@ impl HubView {
 
     /// Returns the one queued event that `text` means. The steps of `run` may lack it, because they end after 250 such events.
     async fn find_queued_event(&self, run: &Execution, text: &str) -> Result<QueuedEvent, Status> {
-        self.api.require(Feature::HeldBugs, "the action drop")?;
         let id = run.instance_id();
         let query =
             FindQueuedEvents { at: InstanceKey::new(self.id, id), wanted: step_ref("step", text)? };

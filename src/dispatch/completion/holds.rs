@@ -3,11 +3,11 @@
 use durahub_proto::wire;
 
 use super::CompletionHandler;
-use crate::engine::command::{Feature, HoldTurn, TurnId};
+use crate::engine::command::{HoldTurn, TurnId};
 use crate::engine::repair::{FilteredTurn, filter_last_turn, listed_error, misplaced_action};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, read};
-use crate::partition::state_machine::{EngineView, LocalRows, VersionGate as _};
+use crate::partition::state_machine::{EngineView, LocalRows};
 use crate::policy::hold_on::HoldOn;
 use crate::policy::{failures, hub_settings};
 
@@ -30,7 +30,7 @@ impl CompletionHandler {
         let hold_on = hub.map_or(HoldOn::ONLY_BUGS, hub_settings::hold_on);
         let rows = &LocalRows(partition);
         if let Some(bug) = listed_error(rows, turn, actions, |it| hold_on.lists(it)) {
-            return Some(self.hold(turn, &bug, partition.supports(Feature::HeldBugs)));
+            return Some(self.hold(turn, &bug, true));
         }
         let misplaced = holds.then(|| misplaced_action(rows, turn, actions)).flatten();
         let filtered = filter_last_turn(rows, turn, actions);

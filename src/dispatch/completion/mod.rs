@@ -32,7 +32,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn};
 use crate::engine::repair::ends_generation;
 use crate::engine::{
     Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
@@ -193,10 +193,7 @@ impl CompletionHandler {
             }
             // A task hub that this node does not know yet is a new one.
             keeps_activities = record.as_ref().is_none_or(runs_unawaited_activities);
-            let is_known = self.of(hub, &turn.instance).supports(Feature::KeptGenerations);
-            // A restored cluster may not know its versions yet. But it has accepted the setting, so all nodes know it.
-            let count = record.as_ref().map(hub_settings::kept_generations);
-            kept_generations = count.filter(|count| is_known || *count > 0);
+            kept_generations = record.as_ref().map(hub_settings::kept_generations);
         } else if response.session_milliseconds > 0 && response.num_events_processed.is_none() {
             // The leader changes only turns that end a generation, so this one is committed as the worker has run it.
             guard.session = Some(Box::new(KeptTurn {
@@ -211,12 +208,10 @@ impl CompletionHandler {
         if let Err(reason) = policy.limits.check_turn(&response) {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
-        let reports_ends =
-            response.reports_ends && self.of(hub, &turn.instance).supports(Feature::TimerAnswers);
         let command = Command::CompleteTurn(CompleteTurn {
             turn,
             actions: response.actions,
-            reports_ends,
+            reports_ends: response.reports_ends,
             custom_status: response.custom_status,
             span: response.orchestration_trace_context,
             // A completion can arrive in several parts. Only the first part states the number of processed events. The

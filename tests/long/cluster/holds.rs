@@ -1,13 +1,11 @@
 //! Held bugs, kept generations and resets to the end, while a cluster is upgraded.
 
-use durahub::engine::command::COMMAND_SET;
 use harness::actions::{complete, continue_as_new, fail, failure};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::until_time;
 use harness::{Program, WorkerOptions};
 
-use super::command_sets::wait_for_confirmed_set;
 use super::undoings::{count, expect};
 
 /// The input of `Plan` is the type of its error. `Loop` continues as new once, and then waits for an event.
@@ -22,12 +20,12 @@ fn program() -> Program {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn holds_and_kept_generations_begin_after_the_previous_version() {
+async fn holds_and_kept_generations_work_beside_the_previous_version() {
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     let client = cluster.client(1);
-    let worker = program().run(&client, WorkerOptions::default());
+    let _worker = program().run(&client, WorkerOptions::default());
     expect(&cluster, 0, "hub set default --on-nondeterminism hold");
     // Each node leads a partition with some of them.
     for number in 0..12 {
@@ -38,30 +36,9 @@ async fn holds_and_kept_generations_begin_after_the_previous_version() {
     client.terminate("stopped", "").await;
     client.wait("stopped").await;
     until_time(CLUSTER_LIMIT, "all are held", async || count(&cluster, "held:yes") == 12).await;
-    // An old leader would ignore each of these.
-    for line in [
-        "hub set default --hold-on bugs",
-        "hub set default --keep-generations 2",
-        "instance step old-0 event drop",
-        "instance reset stopped --to-end --yes",
-        "job create reset name:Loop --to-end --yes",
-    ] {
-        assert!(expect(&cluster, 4, line).contains("needs a newer version on all nodes"), "{line}");
-    }
-    expect(&cluster, 0, "hub health");
-
-    cluster.terminate(3).await;
-    cluster.options_mut(3).program = None;
-    cluster.restart(3).await;
-    for id in 1..=3 {
-        wait_for_confirmed_set(&cluster, id, COMMAND_SET).await;
-    }
-    // A new worker gets the held turns at once.
-    worker.stop().await;
-    let _worker = program().run(&client, WorkerOptions::default());
     expect(&cluster, 0, "hub set default --hold-on bugs --keep-generations 2");
     let is_shown = async |text| expect(&cluster, 0, "hub health").contains(text);
-    until_time(CLUSTER_LIMIT, "the old holds are shown", || {
+    until_time(CLUSTER_LIMIT, "the holds are shown", || {
         is_shown("12 held by NonDeterminismError")
     })
     .await;

@@ -25,7 +25,9 @@ use durahub_proto::wire::operation_result::ResultType;
 use prost::Message;
 use serde_json::{Value, json};
 
-use harness::actions::{complete, create_timer, fail, failure, schedule_task, start_child};
+use harness::actions::{
+    complete, continue_as_new, create_timer, fail, failure, schedule_task, start_child,
+};
 use harness::rest::Request;
 use harness::server::ServerOptions;
 use harness::wait::{output, until};
@@ -180,6 +182,42 @@ async fn use_operator_commands(server: &TestServer) {
     worker.stop().await;
     assert_has_operator_results(server).await;
     use_repair_commands(server).await;
+    use_hold_commands(server).await;
+}
+
+/// A loop keeps a generation, and is then held by a bug. A failed instance keeps an event, and a termination is taken back.
+async fn use_hold_commands(server: &TestServer) {
+    let client = server.client_in("operated");
+    let worker = program()
+        .orchestrator("Loop", |history| match history.input() {
+            "first" => vec![continue_as_new(1, "second", Vec::new())],
+            _ => vec![fail(1, failure("KeyError", "on purpose"))],
+        })
+        .run(&client, WorkerOptions::default().serving(&["Loop", "Step"], &[]));
+    let settings = json!({ "hold-on": "bugs", "keep-generations": "2" });
+    operate(server, "PATCH", "/settings", settings).await;
+    client.start("held", "Loop", "first").await;
+    until("the loop is held", async || count(server, "held:yes").await == 1).await;
+
+    client.start("late", "Step", "fail now").await;
+    client.wait_status("late", Failed).await;
+    client.raise("late", "go", "").await;
+
+    client.start("continued", "Step", "event raised").await;
+    client.wait_started("continued").await;
+    let without_handler = json!({ "noHandler": true });
+    operate(server, "POST", "/orchestrations/continued/terminate", without_handler).await;
+    client.wait_status("continued", Terminated).await;
+    operate(server, "POST", "/orchestrations/continued/reset", json!({ "toEnd": true })).await;
+    client.raise("continued", "go", "").await;
+    client.wait_status("continued", Completed).await;
+    worker.stop().await;
+    assert_has_hold_results(server).await;
+}
+
+async fn assert_has_hold_results(server: &TestServer) {
+    assert_eq!(count(server, "id:held+held:yes").await, 1);
+    assert_eq!(server.client_in("operated").output("continued").await, "raised");
 }
 
 /// A run pays in a child. The payment fails after its retries, and so does the refund. One run is repaired, and one is waived.
@@ -471,7 +509,7 @@ async fn folder_of_format_7_opens_whole() {
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn folder_with_cold_rows_opens_whole() {
-    for name in ["format-8-cold", "format-8-b829a50e-cold"] {
+    for name in ["format-8-cold", "format-8-b829a50e-cold", "format-9-12098bce-cold"] {
         let server = assert_opens_whole(name).await;
         assert!(server.metric("durahub_store_cold_bytes").await > 0.0);
     }
@@ -526,4 +564,25 @@ async fn continuous_backup_of_b829a50e_is_restored_whole() {
     let server = assert_opens_whole("continuous-b829a50e").await;
     assert_has_operator_results(&server).await;
     assert_has_repair_results(&server).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn folder_of_format_9_opens_whole() {
+    assert_opens_whole("format-9-12098bce").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn backup_of_12098bce_is_restored_whole() {
+    assert_opens_whole("backup-12098bce").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn continuous_backup_of_12098bce_is_restored_whole() {
+    let server = assert_opens_whole("continuous-12098bce").await;
+    assert_has_operator_results(&server).await;
+    assert_has_repair_results(&server).await;
+    assert_has_hold_results(&server).await;
 }

@@ -89,10 +89,17 @@ function difference(lines, others) {
   });
 }
 
-test("version 1 only gains routes and fields", () => {
+/** Whether the section Removed of the newest release has the route or the type of a line as code. */
+function isNamedInChangelog(line) {
+  const release = fs.readFileSync(path.join(SOURCES, "../../../CHANGELOG.md"), "utf8").split("\n## ")[1];
+  const removed = release.split("\n### ").find((section) => section.startsWith("Removed")) ?? "";
+  return removed.includes(`\`${line.split(" = ")[0]}\``);
+}
+
+test("version 1 loses only routes and fields that the changelog names", () => {
   const [file, current] = [path.join(SOURCES, "api-v1.txt"), describeApi()];
   const promised = () => fs.readFileSync(file, "utf8").split("\n").filter((line) => /^\w/.test(line));
-  assert.deepEqual(difference(promised(), current), []);
+  assert.deepEqual(difference(promised(), current).filter((line) => !isNamedInChangelog(line)), []);
   if (process.env.UPDATE_GOLDENFILES === "1") {
     for (const line of difference(current, promised())) fs.appendFileSync(file, `${line}\n`);
   }

@@ -34,7 +34,7 @@ pub(crate) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
     let mut record = plan.existing(&at)?;
     let until = plan.clock.saturating_add(grace);
     let request = CancelRequest { reason, until, ..Default::default() };
-    if plan.has(Feature::LateRequests)
+    if !plan.predates(Feature::LateRequests)
         && record.is_stopped_by_failure()
         && !plan.needs_handler_after_failure(&at, &record)
     {
@@ -161,7 +161,7 @@ impl Plan<'_> {
         for (item, child) in &mut children {
             if let Some(message) = &mut child.deferred {
                 message.need = Some(ChildNeed::AnyResult.into());
-                if self.has(Feature::RepairTurns) {
+                if !self.predates(Feature::RepairTurns) {
                     message.drop_plan();
                 }
                 self.continue_child(item.clone(), child.clone());

@@ -84,7 +84,7 @@ impl Plan<'_> {
     }
 
     fn report(&self, history: &History, record: &InstanceRecord) -> Report {
-        let omits_unstarted = self.has(Feature::UnstartedChildren);
+        let omits_unstarted = !self.predates(Feature::UnstartedChildren);
         let mut report = report::collect(history, record, omits_unstarted);
         if !self.predates(Feature::AllDescendants) || record.phase().is_being_undone() {
             report.count_unreported(history, record, omits_unstarted);
@@ -104,7 +104,8 @@ impl Plan<'_> {
             return None;
         }
         // The parent must hear of an unfinished compensation, even if its rule was removed meanwhile.
-        let is_due = self.has(Feature::AwaitedCompensations) && record.due_handler().is_some();
+        let is_due =
+            !self.predates(Feature::AwaitedCompensations) && record.due_handler().is_some();
         END_RULES
             .get(self.view, at.hub)
             .filter(|it| is_due || it.on_cancel.len() + it.on_failure.len() > 0)

@@ -193,7 +193,10 @@ impl Plan<'_> {
     fn store_late_stop(&self, record: &mut InstanceRecord, cancel: Option<&CancelRequest>) {
         let is_cancellation = cancel.is_some_and(|it| !it.is_deadline);
         let is_wanted = cancel.is_none_or(|it| !it.follows_failure);
-        if is_wanted && self.has(Feature::LateRequests) && record.takes_late_stop(is_cancellation) {
+        if is_wanted
+            && !self.predates(Feature::LateRequests)
+            && record.takes_late_stop(is_cancellation)
+        {
             record.late_stop = Some(LateStop { time: self.stamp.now, is_cancellation });
         }
     }

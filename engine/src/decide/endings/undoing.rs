@@ -105,7 +105,8 @@ impl TurnCommit {
         plan.clear_timers(&at, &record);
         plan.release_locks(&at, &mut record);
         plan.start_handler(&at, &mut record, end);
-        record.events_of_handler = plan.has(Feature::LateRequests).then_some(record.kept_events);
+        record.events_of_handler =
+            (!plan.predates(Feature::LateRequests)).then_some(record.kept_events);
         plan.write_with_new_end(&at, record);
     }
 

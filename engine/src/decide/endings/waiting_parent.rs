@@ -24,7 +24,7 @@ impl Plan<'_> {
         child: &mut ChildRecord,
         failure: TaskFailureDetails,
     ) {
-        if self.has(Feature::AwaitedCompensations) {
+        if !self.predates(Feature::AwaitedCompensations) {
             child.held_failure = Some(Box::new(failure));
             self.release_if_settled(at, record, child);
         } else {
@@ -77,7 +77,7 @@ impl Plan<'_> {
     /// Tells the parent of a rewound child that no compensation will finish.
     pub(crate) fn reopen_in_parent(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         if let Some(parent) = record.parent_ref()
-            && self.has(Feature::AwaitedCompensations)
+            && !self.predates(Feature::AwaitedCompensations)
         {
             self.send(at.hub, parent.instance, MessageBody::ChildContinues(parent.link));
         }

@@ -153,7 +153,7 @@ pub(crate) fn start_child(
     let needs_ancestors = record.ancestors.is_some() || plan.has_undoing_rule(at);
     let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
     let first_generation =
-        record.first_generation.filter(|_| plan.has(Feature::AwaitedCompensations));
+        record.first_generation.filter(|_| !plan.predates(Feature::AwaitedCompensations));
     StartMessage {
         request,
         parent: Some(Parent { info, link }),

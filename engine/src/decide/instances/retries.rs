@@ -42,7 +42,8 @@ pub(crate) fn end_pauses(plan: &mut Plan<'_>, command: &EndPauses) -> CommandRes
 /// The leader has not sent an attempt, because its retries have ended, or because a timer holds them.
 pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -> CommandResult {
     let item = command.task.key();
-    let may_be_held = |task: &TaskRecord| plan.has(Feature::TimerAnswers) && task.retry.is_some();
+    let may_be_held =
+        |task: &TaskRecord| !plan.predates(Feature::TimerAnswers) && task.retry.is_some();
     let task = read::task(plan.view, &item).filter(|it| it.has_ended_retries() || may_be_held(it));
     let task = task.ok_or(Rejection::TaskNotOpen)?;
     let mut record =
@@ -199,7 +200,7 @@ impl Plan<'_> {
 
     /// Lets the last failure of an activity say why its retries have ended.
     pub(super) fn with_early_end(&self, failure: Bytes, record: &InstanceRecord) -> Bytes {
-        if !self.has(Feature::TimerAnswers) {
+        if self.predates(Feature::TimerAnswers) {
             return failure;
         }
         let cause = if record.is_terminating() { EarlyEnd::Termination } else { EarlyEnd::Timer };

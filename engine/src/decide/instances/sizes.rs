@@ -65,7 +65,7 @@ pub(crate) fn check(
     let bytes = record.history_bytes + (appended_bytes + action_bytes) as u64;
     let limit = limits.history_bytes;
     if InstanceSizes::exceeds(limit, bytes) {
-        let growth = match plan.has(Feature::HistoryGrowthInErrors) {
+        let growth = match !plan.predates(Feature::HistoryGrowthInErrors) {
             false => String::new(),
             true => format!(
                 "it stores the input and the result of each step, and the last turn alone adds {action_bytes} bytes of inputs \

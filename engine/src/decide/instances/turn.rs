@@ -200,14 +200,14 @@ impl TurnCommit {
         }
         // The repair has removed steps from the history. Without its event, a handler would trust the remaining ones.
         if record.rewinding
-            && plan.has(Feature::RepairTurns)
+            && !plan.predates(Feature::RepairTurns)
             && let Some((_, rewound)) =
                 read::inbox_one_by_one(plan.view, &at, None).find(|(_, it)| read::is_rewound(it))
         {
             record.hidden.push(record.history_events + appended.len() as u32);
             appended.push(rewound);
         }
-        if plan.has(Feature::ResetsToEnd) {
+        if !plan.predates(Feature::ResetsToEnd) {
             appended.extend(suspend::unrecorded_events(plan, &at, &record));
         }
         let end = wire::ExecutionCompletedEvent {
@@ -251,7 +251,7 @@ impl TurnCommit {
 
     fn decide_retries(&mut self, plan: &mut Plan<'_>, received: usize, first_step: u64) {
         // A command can state a lower command set than the one that has held the retries.
-        if plan.has(Feature::TimerAnswers) || self.record.unanswered_timer.is_some() {
+        if !plan.predates(Feature::TimerAnswers) || self.record.unanswered_timer.is_some() {
             return self.answer_timers(plan, received, first_step);
         }
         let events = &self.appended[1..received];
@@ -387,7 +387,8 @@ impl TurnCommit {
     fn continue_generation(mut self, plan: &mut Plan<'_>) {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
-        let later_steps = if plan.has(Feature::TimerAnswers) { self.record.next_number } else { 0 };
+        let later_steps =
+            if !plan.predates(Feature::TimerAnswers) { self.record.next_number } else { 0 };
         for (item, timer) in std::mem::take(&mut self.timers) {
             plan.store_timer(item, TimerRecord { later_steps, ..timer });
         }

@@ -124,7 +124,7 @@ fn check_target(
         && action.drops_unawaited(filter, record.status())
         && (step.spec.recursive || read::has_work_to_drop(plan.view, at, record));
     let is_cancel = action == JobAction::Cancel;
-    let may_stop_late = plan.has(Feature::LateRequests)
+    let may_stop_late = !plan.predates(Feature::LateRequests)
         && action.drops_unawaited(filter, record.status())
         && record.takes_late_stop(is_cancel);
     if !action.applies_to(record.status()) && !may_drop_work {
@@ -237,7 +237,7 @@ fn start_copy(plan: &mut Plan<'_>, step: &AdvanceJob, at: &InstanceKey, record: 
         instance_id: id.clone(),
         ..start::restart_request(plan, at, record)
     };
-    if plan.has(Feature::SourceTags) {
+    if !plan.predates(Feature::SourceTags) {
         request.tags.insert(SOURCE_TAG.to_owned(), at.instance.clone());
     }
     plan.send(at.hub, id, MessageBody::Start(StartMessage { request, ..Default::default() }));

@@ -14,7 +14,7 @@ use super::EndingSimulation;
 use crate::command::BASELINE_COMMAND_SET;
 use crate::tests::simulation::Hashes;
 
-const COMMAND_SETS: [u32; 6] = [0, 9, 10, 11, 12, 13];
+const COMMAND_SETS: [u32; 7] = [0, 9, 10, 11, 12, 13, 14];
 const RESULTS: &str = "hashes.txt";
 const EFFECTS: &str = "hashes_of_effects.txt";
 const ALL_SEEDS: u64 = 100;
