@@ -25,6 +25,7 @@ fn main() {
 fn sequential_step(bencher: Bencher<'_, '_>, steps_before: i32) {
     let mut partition = Partition::default();
     partition.apply(Command::Start(Start {
+        is_retry: false,
         is_repeatable: false,
         value_hash: Default::default(),
         hub: 1,

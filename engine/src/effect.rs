@@ -184,6 +184,11 @@ pub enum Effect {
         /// Number of the times for which the server was too late.
         missed: u64,
     },
+    /// A run of a schedule is the first that waits for the previous run. Only metrics and the log use this effect.
+    RunsWait {
+        /// The schedule.
+        at: InstanceKey,
+    },
     /// A gap of a schedule has become long. Only metrics and the log use this effect.
     LongGapBegan {
         /// The schedule.

@@ -42,6 +42,13 @@ pub enum Event {
         /// The new state.
         is_frozen: bool,
     },
+    /// A restored task hub runs for the first time.
+    HubResumed {
+        /// Number of the task hub.
+        hub: u32,
+        /// Nanoseconds since the Unix epoch.
+        time: i64,
+    },
     /// A generation of an orchestration has ended, and its history was deleted. Its tasks, timers and children were
     /// deleted too, except those that the same command has created.
     GenerationDiscarded {

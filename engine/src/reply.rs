@@ -38,6 +38,11 @@ pub enum Reply {
         /// For each request: how many of its first items have got a permit.
         granted: Vec<u32>,
     },
+    /// The time of the partition.
+    Time {
+        /// Nanoseconds since the Unix epoch.
+        now: i64,
+    },
     /// Runs were added to a schedule.
     Runs {
         /// Number of runs that have started.
@@ -358,6 +363,8 @@ struct ResultRecord {
     has_more: bool,
     #[prost(string, tag = "65")]
     owner: String,
+    #[prost(int64, tag = "130")]
+    time: i64,
 }
 
 /// Declares the encoding of each result: the number of its `kind`, and the fields of [`ResultRecord`] that contain its
@@ -405,6 +412,7 @@ results! {
     120 => Ok Reply::EventSent { has_started: done };
     126 => Ok Reply::Repeated { id: instance };
     127 => Ok Reply::EventsDropped { count: count };
+    130 => Ok Reply::Time { now: time };
     3 => Err Rejection::UnknownCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };

@@ -17,6 +17,7 @@ macro_rules! reasons {
     ($($reason:ident = $name:literal, $code:ident;)*) => {
         /// Why the server has refused a request. `docs/errors.md` explains each reason.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[allow(missing_docs)]
         pub enum ErrorReason { $($reason,)* }
 
         impl ErrorReason {

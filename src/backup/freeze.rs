@@ -6,20 +6,11 @@
 use std::collections::BTreeMap;
 
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
-use ring::digest::{SHA256, digest};
 
-use super::manifest::id_of;
-use crate::engine::command::{COMMAND_SET, SetFrozen, SetHubSettings, SetRetention};
+use crate::engine::command::{SetFrozen, SetHubSettings, SetRetention};
 use crate::engine::state::HubRecord;
 use crate::engine::{self, Command, Stamp, read};
 use crate::partition::state_machine::EngineView;
-
-/// Returns the point at which the new cluster begins. It has another id, so nodes that disagree about the freeze refuse each
-/// other.
-pub(super) fn new_point(point: RestorePoint) -> RestorePoint {
-    let text = format!("{} frozen {COMMAND_SET}", point.backup_id);
-    RestorePoint { backup_id: id_of(digest(&SHA256, text.as_bytes())), ..point }
-}
 
 /// Applies the commands of `durahub hub freeze` to the loaded groups. Blocks the calling thread.
 pub(super) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Result<()> {

@@ -36,6 +36,7 @@ mod location;
 mod manifest;
 mod origin;
 mod pace;
+mod periods;
 mod progress;
 mod read;
 mod record;

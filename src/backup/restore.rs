@@ -9,14 +9,15 @@ use durahub_cluster::backup::SnapshotBody;
 use durahub_cluster::backup::replay::Replay;
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
 use durahub_cluster::{NodeConfig, NodeIdentity};
+use ring::digest::{SHA256, digest};
 use tokio::task::spawn_blocking;
 
 use super::choice::{Choice, LogToApply};
 use super::encryption::SecretKeys;
-use super::manifest::Manifest;
+use super::manifest::{Manifest, id_of};
 use super::progress::Progress;
 use super::read::{StoredBackup, decode};
-use super::{freeze, repartition};
+use super::{freeze, periods, repartition};
 use crate::engine::command::COMMAND_SET;
 use crate::engine::repartition::Layout;
 use crate::partition::state_machine::EngineStateMachine;
@@ -180,9 +181,9 @@ impl Choice {
             point = repartition::new_point(point, layout.insert(new));
         }
         let is_frozen = options.is_frozen;
-        if is_frozen {
-            point = freeze::new_point(point);
-        }
+        // The rows depend on the freeze and on the version. With another id, nodes that disagree about them refuse each other.
+        let text = format!("{} {is_frozen} {COMMAND_SET}", point.backup_id);
+        point.backup_id = id_of(digest(&SHA256, text.as_bytes()));
         let path = data_dir.to_owned();
         let restore = spawn_blocking(move || Restore::begin(&path, &config, point)).await??;
 
@@ -198,6 +199,7 @@ impl Choice {
             (None, None) => loader.load(restore).await?,
         };
         let finish = move || {
+            periods::mark_hubs(&restore, point.partitions)?;
             if is_frozen {
                 freeze::freeze_all(&restore, point)?;
             }

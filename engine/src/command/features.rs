@@ -110,4 +110,12 @@ features! {
     SourceTags = 14;
     /// The error for a history with too many bytes says what the last turn adds.
     HistoryGrowthInErrors = 14;
+    /// A run that has not completed stays readable after a new start has taken its id.
+    ReplacedRuns = 15;
+    /// The field `is_retry` of the commands `Start` and `Restart`.
+    RetriedStarts = 15;
+    /// The command `ReadTime`.
+    PartitionTimes = 15;
+    /// A backfill adds no run that the schedule has already started or queued.
+    UniqueRuns = 15;
 }

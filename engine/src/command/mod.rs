@@ -63,7 +63,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 140, 141, 142, 150, 151, 152, 153"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 40, 41, 42, 43, 44, 45, 70, 80, 81, 82, 83, 90, 91, 100, 101, 102, 103, 104, 105, 110, 111, 112, 113, 120, 121, 122, 123, 124, 130, 131, 140, 141, 142, 150, 151, 152, 153"
     )]
     command: Option<Command>,
     /// Instance limits for this command. Unset means [`InstanceSizes::DEFAULT`].
@@ -221,6 +221,9 @@ pub enum Command {
     /// Adds a limited number of existing orchestrations to the search index.
     #[prost(message, tag = "130")]
     IndexTerms(IndexTerms),
+    /// Changes nothing, and replies with the time of the partition.
+    #[prost(message, tag = "131")]
+    ReadTime(ReadTime),
     /// Deletes the state of an entity that is not locked, and can end its operations.
     #[prost(message, tag = "44")]
     DeleteEntity(DeleteEntity),
@@ -313,6 +316,9 @@ pub struct Start {
     /// If set, a later start with the same hash counts as a repetition instead of being rejected.
     #[prost(bytes = "bytes", tag = "4")]
     pub value_hash: Bytes,
+    /// Whether gRPC has sent the call before. That attempt may have created the instance, so a new one is not replaced.
+    #[prost(bool, tag = "5")]
+    pub is_retry: bool,
 }
 
 /// Commits an orchestrator turn, unless the history or the inbox has changed since the worker received the turn.
@@ -561,6 +567,9 @@ pub struct Restart {
     /// Id of the instance.
     #[prost(string, tag = "2")]
     pub instance: String,
+    /// See [`Start::is_retry`].
+    #[prost(bool, tag = "3")]
+    pub is_retry: bool,
 }
 
 /// Sends an operation to an entity (R2.99).
@@ -746,3 +755,7 @@ pub struct IndexChildren {
 /// Adds a limited number of existing orchestrations to the search index. The reply says whether the index is complete.
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
 pub struct IndexTerms {}
+
+/// Asks for [`Stamp::now`]. No later command ends an orchestration at an earlier time, whichever node leads the partition then.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct ReadTime {}

@@ -90,6 +90,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::HoldTurn(command) => holds::hold_turn(plan, command),
         Command::IndexChildren(command) => descendants::index_children(plan, command),
         Command::IndexTerms(_) => terms::index_terms(plan),
+        Command::ReadTime(_) => Ok(Reply::Time { now: plan.stamp.now }),
         Command::SendEvent(command) => send_event::send_event(plan, command),
         Command::CallEntity(command) => call_entity::call_entity(plan, command),
         Command::MarkDelivered(command) => key_room::mark_delivered(plan, command),

@@ -77,7 +77,7 @@ pub(super) fn replace_runs(
 }
 
 pub(crate) fn run_rows(at: &InstanceKey, record: &InstanceRecord) -> BTreeSet<Vec<u8>> {
-    let runs = record.earlier.iter().filter(|it| it.is_run);
+    let runs = record.earlier_runs();
     runs.map(|run| RUNS_BY_END.key((at.hub, run.status as u32, run.ended, &at.instance))).collect()
 }
 

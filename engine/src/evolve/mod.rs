@@ -17,12 +17,12 @@ use super::state::tables::{
     CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
     DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, END_RULES, ENTITY_QUEUES, ENTITY_STATES,
     FROZEN_HUBS, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
-    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RUNNING_JOBS, SCHEDULES,
-    TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
+    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RESTORE_MARKS, RUNNING_JOBS,
+    SCHEDULES, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
     DeliveredRecord, FORMAT, HistoryRows, InstanceKey, InstanceRecord, JobState, QueueRecord,
-    QueuedRequest, ScheduleRecord, encode_chunk,
+    QueuedRequest, RestoreMark, ScheduleRecord, encode_chunk,
 };
 use super::view::{Changes, Overlay, View};
 
@@ -36,6 +36,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         Event::RetentionSet { name, hub } => HUBS.put(changes, name, hub),
         Event::FrozenSet { hub, is_frozen: true } => FROZEN_HUBS.put(changes, hub, &()),
         Event::FrozenSet { hub, is_frozen: false } => FROZEN_HUBS.delete(changes, hub),
+        Event::HubResumed { hub, time } => {
+            RESTORE_MARKS.put(changes, hub, &RestoreMark { resumed: Some(*time) });
+        }
         Event::GenerationDiscarded { at, generation, later } => {
             removal::remove_generation(view, at, *generation, *later, changes);
         }

@@ -29,8 +29,16 @@ pub(crate) fn has_work_to_drop(view: &dyn View, at: &InstanceKey, record: &Insta
     }
 }
 
+/// A due time that has always passed.
+pub const AT_ONCE: i64 = 0;
+
 /// Returns the due time of the next timer, deadline or grace in the partition, in nanoseconds since the Unix epoch.
+///
+/// A restored task hub is due at once, because the command that fires timers also lets its deadlines begin.
 pub fn next_due(view: &dyn View) -> Option<i64> {
+    if !super::resuming_hubs(view).is_empty() {
+        return Some(AT_ONCE);
+    }
     or_next_end(view, DUE_TIMERS.with(()).first_key(view).map(|(time, _)| time))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{has_unawaited_activities, has_work_to_drop, hub_closed, hub_frozen};
+use super::{has_unawaited_activities, has_work_to_drop, hub_closed, hub_frozen, periods_begin};
 use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
 use crate::state::{
     CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, LateStop,
@@ -131,7 +131,8 @@ pub(crate) fn current_deadline(
     if record.deadline.is_none() || record.phase() > Phase::Terminating {
         return None;
     }
-    END_RULES.get(view, hub)?.current_deadline(record)
+    let earliest_start = periods_begin(view, hub).unwrap_or(i64::MIN);
+    END_RULES.get(view, hub)?.current_deadline(record, earliest_start)
 }
 
 /// Returns the earliest deadline or end of a grace in a task hub.

@@ -23,6 +23,7 @@ mod outbox;
 mod parent;
 mod permits;
 pub(crate) mod query;
+mod restored;
 mod retries;
 mod retrying;
 mod schedules;
@@ -32,7 +33,7 @@ mod tree;
 mod turn;
 
 pub use actions::next_skip;
-pub use actions::{children, next_due, next_due_of_instances, task};
+pub use actions::{AT_ONCE, children, next_due, next_due_of_instances, task};
 pub(crate) use actions::{has_unawaited_activities, has_work_to_drop};
 pub use answers::oldest_run;
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
@@ -89,6 +90,8 @@ pub use query::{
     ListEntities, ListInstances, ListLocks, LocksAnswer, Query, StateAnswer, TreeNodesAnswer,
     answer,
 };
+pub(crate) use restored::resuming_hubs;
+pub use restored::{periods_begin, restore_marks};
 pub use retries::{
     ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, is_attempt_unwanted,
     oldest_retries,

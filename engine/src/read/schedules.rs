@@ -53,11 +53,12 @@ impl GetSchedules {
     pub(super) fn answer(&self, view: &dyn View) -> own::ListSchedulesResponse {
         let (at, mut schedules) = (InstanceKey::new(self.hub, &self.name), Vec::new());
         let mut add = |at: InstanceKey, mut record: ScheduleRecord| -> ControlFlow<()> {
+            let wait = wait_of(&record);
             if self.limit.is_some() {
                 (record.spec.input, record.spec.tags) = Default::default();
                 record.runs = Vec::from_iter(record.runs.pop());
             }
-            schedules.push(describe(at.instance, record));
+            schedules.push(own::Schedule { wait, ..describe(at.instance, record) });
             continue_if(Some(schedules.len() as u32) < self.limit)
         };
         match self.limit {
@@ -80,5 +81,20 @@ fn describe(name: String, record: ScheduleRecord) -> own::Schedule {
         waiting: record.waiting.len() as u32,
         omitted: Some(record.omitted),
         gap: record.long_gap,
+        wait: None,
     }
+}
+
+/// Describes the waiting runs. They have waited since the first of them was planned, or since the queue has last moved.
+fn wait_of(record: &ScheduleRecord) -> Option<own::ScheduleGap> {
+    let (first, previous) = (record.waiting.first()?, record.active_runs().next()?);
+    let since = first.time.max(record.runs.last()?.started);
+    Some(own::ScheduleGap {
+        waiting: record.waiting.len() as u64,
+        since,
+        last: since,
+        is_open: true,
+        blocking_instance_id: previous.instance_id.clone(),
+        ..Default::default()
+    })
 }

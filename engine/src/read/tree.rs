@@ -81,6 +81,9 @@ pub struct TreeNode {
     /// Whether a termination would keep repairs from continuing the orchestration.
     #[prost(bool, tag = "13")]
     pub takes_late_stop: bool,
+    /// Whether the orchestration keeps runs that it has replaced.
+    #[prost(bool, tag = "14")]
+    pub has_replaced_runs: bool,
 }
 
 /// Returns an orchestration and its children, beginning with the child number `from`. The list of children ends when it
@@ -121,6 +124,7 @@ pub fn tree_node(
         due_handler: due_handler(view, &at, &record).cloned(),
         has_failed: record.status() == OrchestrationStatus::Failed,
         takes_late_stop: record.takes_late_stop(false),
+        has_replaced_runs: !record.replaced_runs.is_empty(),
         is_below_handler: record.parent.is_some() && record.handler_of.is_some(),
         is_child_with_once: record.parent.is_some()
             && end_rules_of(view, hub).is_some_and(|rules| rules.runs_once(&record)),

@@ -106,17 +106,17 @@ pub fn ends_generation(actions: &[OrchestratorAction]) -> bool {
     actions.iter().any(|it| end_of(it).is_some())
 }
 
-/// Returns the error with which a turn fails the orchestration, if it is the orchestrator's own and `is_listed` accepts its type.
+/// Returns the error with which a turn fails the orchestration, if it is the orchestrator's own and `is_listed` accepts it.
 ///
 /// A requested termination decides such a turn anyway, so it must not wait for a fix.
 pub fn listed_error(
     view: &dyn View,
     turn: &TurnId,
     actions: &[OrchestratorAction],
-    is_listed: impl Fn(&str) -> bool,
+    is_listed: impl Fn(&TaskFailureDetails) -> bool,
 ) -> Option<TaskFailureDetails> {
     let error = actions.iter().find_map(end_of)?.failure_details.as_ref();
-    let error = error.filter(|it| is_listed(&it.error_type))?;
+    let error = error.filter(|it| is_listed(it))?;
     let at = turn.at();
     let record = read::active(view, &at, turn.generation).filter(|it| !it.is_terminating())?;
     let mut events = read::events(view, &at, record.generation, record.history_events);

@@ -79,6 +79,8 @@ static RULES: &[(&[u8], Rule)] = &[
     // The new leaders write these rows when they take over.
     (PERMIT_OWNERS.prefix(), leave_out),
     (COUNTER_CURSOR.prefix(), leave_out),
+    // Each restore writes its own marks.
+    (RESTORE_MARKS.prefix(), leave_out),
     // No backup contains this table.
     (MOVED_MESSAGES.prefix(), |_, _| None),
 ];

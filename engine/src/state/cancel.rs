@@ -95,7 +95,7 @@ pub struct CancelRecord {
 /// The period that an orchestration may take. Both times are in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Deadline {
-    /// The planned start, or the last repair.
+    /// The planned start, the last repair, or the first run after a restore.
     #[prost(int64, tag = "1")]
     pub since: i64,
     /// The end of the period.

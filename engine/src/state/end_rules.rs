@@ -130,10 +130,16 @@ impl EndRules {
             .then_some(Deadline { since, due })
     }
 
-    /// A longer or a removed rule also applies to existing orchestrations, so that an operator can correct a mistake.
-    pub(crate) fn current_deadline(&self, record: &InstanceRecord) -> Option<Deadline> {
+    /// A longer or a removed rule also applies to existing orchestrations, so that an operator can correct a mistake. After a
+    /// restore, no period begins before `earliest_start`.
+    pub(crate) fn current_deadline(
+        &self,
+        record: &InstanceRecord,
+        earliest_start: i64,
+    ) -> Option<Deadline> {
         let stored = record.deadline?;
+        let delay = earliest_start.saturating_sub(stored.since).max(0);
         let due = self.deadline_for(record, stored.since)?.due.max(stored.due);
-        Some(Deadline { due, ..stored })
+        Some(Deadline { since: stored.since + delay, due: due.saturating_add(delay) })
     }
 }

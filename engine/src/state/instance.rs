@@ -274,6 +274,9 @@ pub struct InstanceRecord {
     /// `earlier`, because no child or message of theirs belongs to the current generation.
     #[prost(message, repeated, tag = "130")]
     pub kept_generations: Vec<EarlierExecution>,
+    /// The failed and terminated runs whose id a new start has taken, the oldest first. Like kept generations, they are only read.
+    #[prost(message, repeated, tag = "131")]
+    pub replaced_runs: Vec<EarlierExecution>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.

@@ -15,7 +15,7 @@ pub const KEPT_GENERATIONS_MAX: u32 = 20;
 /// Maximum number of interventions that a generation remembers.
 pub const INTERVENTIONS_MAX: usize = 100;
 
-/// A generation that a rewind, a reset, the next run or a continue-as-new has replaced.
+/// A generation that a rewind, a reset, a new start, the next run or a continue-as-new has replaced.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EarlierExecution {
     /// Number of the generation.
@@ -36,7 +36,7 @@ pub struct EarlierExecution {
     /// Size of the history in bytes.
     #[prost(uint64, tag = "6")]
     pub history_bytes: u64,
-    /// Whether a next run has replaced it. Retention then deletes it like an instance.
+    /// Whether a new start or a next run has replaced it. Retention then deletes it like an instance.
     #[prost(bool, tag = "7")]
     pub is_run: bool,
     /// Whether a repair has replaced it. Older versions have set neither this field nor `is_run`.
@@ -132,9 +132,15 @@ pub struct NextAttempt {
 impl InstanceRecord {
     /// The generations whose histories are stored beside the current one, the oldest first.
     pub fn replaced_executions(&self) -> Vec<&EarlierExecution> {
-        let mut all: Vec<_> = self.earlier.iter().chain(&self.kept_generations).collect();
+        let lists = [&self.earlier, &self.kept_generations, &self.replaced_runs];
+        let mut all: Vec<_> = lists.into_iter().flatten().collect();
         all.sort_by_key(|it| it.generation);
         all
+    }
+
+    /// The earlier executions that have a retention time of their own.
+    pub(crate) fn earlier_runs(&self) -> impl Iterator<Item = &EarlierExecution> {
+        self.earlier.iter().filter(|it| it.is_run).chain(&self.replaced_runs)
     }
 
     /// Adds an earlier execution. A full list loses its oldest run, or else its second execution, because the first one

@@ -12,8 +12,8 @@ use super::{
     ActionKey, ChildIndex, ChildRecord, CountCursor, CountsRecord, DeletedHubRecord,
     DeliveredRecord, EndRules, EntityRecord, HubRecord, IndexedRetry, InstanceKey, InstanceRecord,
     JobProgress, JobRecord, KeyRecord, KeyUsage, LimitCounter, ListCursor, LockOwner,
-    MessageRecord, PermitKey, PermitRecord, Position, QueuePosition, QueueRecord, ScheduleRecord,
-    TaskRecord, TermIndex, TimerRecord, WorkLimits,
+    MessageRecord, PermitKey, PermitRecord, Position, QueuePosition, QueueRecord, RestoreMark,
+    ScheduleRecord, TaskRecord, TermIndex, TimerRecord, WorkLimits,
 };
 
 /// Task hubs by name.
@@ -127,7 +127,7 @@ pub(crate) static INSTANCES_BY_TERM: Table<(u32, String, u8, ListCursor), ()> = 
 /// Like [`HISTORY_BY_INSTANCE`], for all later generations. Several instances can have the same generation. Read both tables
 /// with [`HistoryRows`](super::HistoryRows).
 pub(crate) static HISTORY_BY_GENERATION: Table<(u64, InstanceKey, u32), Raw> = Table::new(&[0x31]);
-/// Index of the runs that a next run has replaced, by task hub, status, time of the end and id.
+/// Index of the runs that a new start or a next run has replaced, by task hub, status, time of the end and id.
 pub(crate) static RUNS_BY_END: ListIndex = Table::new(&[0x32]);
 /// Like [`EXPIRING_KEYS`], for the keys that can be evicted. Their [kind](super::KeyKind) follows the task hub. A key is in only
 /// one of the two indexes.
@@ -143,6 +143,8 @@ pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
 pub(crate) static RETRIES: Table<(u32, i64, ActionKey), IndexedRetry> = Table::new(&[0x37]);
 /// Index of the held orchestrations by task hub, hash of their name and the type of their error, and id.
 pub(crate) static HELD_INSTANCES: Table<(u32, String, String), ()> = Table::new(&[0x38]);
+/// The restored task hubs, by their numbers.
+pub(crate) static RESTORE_MARKS: Table<u32, RestoreMark> = Table::new(&[0x39]);
 
 /// The first bytes of the tables that grow with the stored instances. A node may keep their rows in cold files, which are slower to
 /// read. Timers, queues and everything else that a new leader reads completely must not be here.

@@ -31,7 +31,7 @@ fn change_instances(partition: &mut CountingPartition, rng: &mut fastrand::Rng) 
             4 => suspend(&instance, None),
             5 => terminate(&instance, None, false),
             6 => rewind(&instance, None),
-            7 => Command::Restart(Restart { hub: HUB, instance }),
+            7 => Command::Restart(Restart { hub: HUB, instance, is_retry: false }),
             8 => Command::Purge(Purge {
                 hub: HUB,
                 targets: vec![PurgeTarget { instance, generation: 0 }],

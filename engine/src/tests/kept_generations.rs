@@ -93,7 +93,7 @@ fn a_lower_number_counts_at_the_next_continuation_and_an_unknown_one_deletes_no_
 fn kept_histories_outlast_a_reset_and_go_with_their_instance() {
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: HUB, targets, ..Default::default() });
-    let restart = Command::Restart(Restart { hub: HUB, instance: "a".into() });
+    let restart = Command::Restart(Restart { hub: HUB, instance: "a".into(), is_retry: false });
     for (end, bytes) in
         [(purge.clone(), 1), (purge, 600_000), (restart, 1), (start(start_request("a")), 1)]
     {

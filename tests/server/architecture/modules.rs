@@ -147,7 +147,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
     ModuleRule {
         name: "backup",
         paths: &["src/backup/"],
-        modules: Some(&["partition", "engine", "telemetry", "clock"]),
+        modules: Some(&["partition", "policy", "engine", "telemetry", "clock"]),
         forbidden: HIDDEN,
         ..DEFAULT
     },

@@ -6,7 +6,7 @@
 use crate::decide::Plan;
 use crate::state::tables::{DUE_ENDS, END_RULES};
 use crate::state::{CancelRequest, DEFAULT_GRACE, Deadline, InstanceKey, InstanceRecord, Request};
-use crate::{Effect, read};
+use crate::{Effect, Event, read};
 
 /// One command handles at most this many orchestrations, and no further ones after histories of this size in bytes.
 const INSTANCES: usize = 64;
@@ -27,6 +27,13 @@ impl Plan<'_> {
     pub(crate) fn write_with_new_end(&mut self, at: &InstanceKey, record: InstanceRecord) {
         // `write_record` keeps the index rows while `indexed_status` equals the status. The due end has such a row.
         self.write(at, InstanceRecord { indexed_status: None, ..record });
+    }
+
+    /// Lets the deadlines and idle times of restored task hubs begin.
+    pub(crate) fn resume_restored_hubs(&mut self) {
+        for hub in read::resuming_hubs(self.view) {
+            self.push(Event::HubResumed { hub, time: self.clock });
+        }
     }
 
     pub(crate) fn handle_due_ends(&mut self, now: i64) {
@@ -66,7 +73,8 @@ impl Plan<'_> {
             && record.end_due().is_some_and(|due| due <= self.clock)
             && read::current_deadline(self.view, at.hub, record)
                 .is_some_and(|it| it.due <= self.clock)
-            && !read::hub_frozen(self.view, at.hub);
+            && !read::hub_frozen(self.view, at.hub)
+            && read::periods_begin(self.view, at.hub).is_some();
         if is_overdue {
             let until = self.clock.saturating_add(DEFAULT_GRACE);
             self.begin_cancel(

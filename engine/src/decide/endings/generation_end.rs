@@ -110,10 +110,13 @@ impl Plan<'_> {
     ) {
         match ending {
             Ending::Result { .. } => {}
-            Ending::Replacement if record.replaced_executions().is_empty() => {
-                self.discard(at, record)
+            Ending::Replacement => {
+                self.remember_replaced(record);
+                match record.replaced_executions().is_empty() {
+                    true => self.discard(at, record),
+                    false => self.discard_all(at, record),
+                }
             }
-            Ending::Replacement => self.discard_all(at, record),
             Ending::ContinueAsNew => self.discard_continued(at, record),
             // The old history says why a repair was needed.
             Ending::Repair | Ending::RepeatedChild => {
@@ -203,6 +206,8 @@ fn ended(record: InstanceRecord, status: OrchestrationStatus, time: i64) -> Inst
 /// [`ended`] for it too.
 fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     let InstanceRecord {
+        // Each successor keeps this field.
+        replaced_runs,
         // Each successor but a replacement keeps this field.
         earlier,
         // A next run does not keep this one either, because it is another orchestration.
@@ -301,10 +306,17 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
     earlier_handlers.truncate(EARLIER_EXECUTIONS_MAX);
     unawaited.iter_mut().for_each(|it| it.dropped.clear());
     let own = match ending {
-        Ending::Result { .. } | Ending::Replacement => return InstanceRecord::default(),
-        Ending::NextRun => return InstanceRecord { earlier, ..Default::default() },
+        Ending::Result { .. } | Ending::Replacement => {
+            return InstanceRecord { replaced_runs, ..Default::default() };
+        }
+        Ending::NextRun => return InstanceRecord { replaced_runs, earlier, ..Default::default() },
         Ending::RepeatedChild => {
-            return InstanceRecord { earlier, kept_generations, ..Default::default() };
+            return InstanceRecord {
+                replaced_runs,
+                earlier,
+                kept_generations,
+                ..Default::default()
+            };
         }
         Ending::ContinueAsNew => {
             InstanceRecord { format: FORMAT, span, deadline, ..Default::default() }
@@ -325,6 +337,7 @@ fn inherited(old: InstanceRecord, ending: &Ending<'_>) -> InstanceRecord {
         },
     };
     InstanceRecord {
+        replaced_runs,
         earlier,
         kept_generations,
         name,

@@ -19,6 +19,9 @@ pub(crate) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResu
     }
     plan.push(Event::FrozenSet { hub: command.hub, is_frozen: command.is_frozen });
     plan.emit(read::first_end_of(plan.view, command.hub).map(|due| Effect::TimerSet { due }));
+    if read::periods_begin(plan.view, command.hub).is_none() {
+        plan.emit(Effect::TimerSet { due: read::AT_ONCE });
+    }
     Ok(Reply::Done)
 }
 
@@ -95,7 +98,8 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::Sweep(_)
         | Command::CountInstances(_)
         | Command::IndexChildren(_)
-        | Command::IndexTerms(_) => None,
+        | Command::IndexTerms(_)
+        | Command::ReadTime(_) => None,
         // An operator can prepare the end of the freeze, or delete a task hub that has moved to another cluster.
         Command::SetFrozen(_)
         | Command::SetRetention(_)

@@ -13,8 +13,8 @@ use crate::decide::Plan;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    END_RULES, FROZEN_HUBS, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RUNNING_JOBS, SCHEDULES,
-    TOMBSTONES, WORK_LIMITS,
+    END_RULES, FROZEN_HUBS, INSTANCES, JOB_PROGRESS, JOBS, LAST_HUB, RESTORE_MARKS, RUNNING_JOBS,
+    SCHEDULES, TOMBSTONES, WORK_LIMITS,
 };
 use crate::state::{DeletedHubRecord, FORMAT, HubRecord};
 use crate::{Effect, Event, read};
@@ -109,7 +109,12 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
     }
     let ranges = [
         &read::entity_ranges(hub)[..],
-        &[JOB_PROGRESS.with(hub).range, FROZEN_HUBS.with(hub).range, END_RULES.with(hub).range],
+        &[
+            JOB_PROGRESS.with(hub).range,
+            FROZEN_HUBS.with(hub).range,
+            END_RULES.with(hub).range,
+            RESTORE_MARKS.with(hub).range,
+        ],
     ]
     .concat();
     let keys = read::deletable_rows(plan.view, &ranges, ENTITY_ROW_LIMIT, usize::MAX).keys;

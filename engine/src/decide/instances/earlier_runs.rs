@@ -1,4 +1,4 @@
-//! Lists the executions that a next run or a repair replaces. `ExpireRuns` deletes the runs after their retention time.
+//! Lists the executions that a new start, a next run or a repair replaces. `ExpireRuns` deletes the runs after their retention time.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::command::{ExpireRuns, Feature};
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::RUNS_BY_END;
-use crate::state::{EarlierExecution, InstanceKey, InstanceRecord};
+use crate::state::{EARLIER_EXECUTIONS_MAX, EarlierExecution, InstanceKey, InstanceRecord};
 use crate::{Effect, Event, read};
 
 /// Maximum number of instances that one command changes.
@@ -40,6 +40,32 @@ impl Plan<'_> {
             if self.predates(Feature::StartIdsOfRuns) { None } else { record.start_id.clone() };
         record.remember_execution(EarlierExecution { is_run: true, start_id, ..execution });
     }
+
+    /// Lists the runs that stay readable when a new start takes the id.
+    ///
+    /// An order has charged a card and failed, and a watchdog starts its id again. Support still needs the receipt of that charge.
+    /// So only a completed run is deleted. A run that has not ended counts as terminated.
+    pub(crate) fn remember_replaced(&self, record: &mut InstanceRecord) {
+        use OrchestrationStatus::{Completed, Terminated};
+        if !self.has(Feature::ReplacedRuns) {
+            return;
+        }
+        let mut runs = record.earlier.clone();
+        runs.retain(|it| it.is_run && it.status() != Completed);
+        // The messages of one delivery can begin two generations with the same number, and so with the same rows.
+        let has_own_history =
+            record.history_events > 0 && record.generation != self.new_generation();
+        if has_own_history && record.status() != Completed {
+            let status = if record.is_terminal() { record.status } else { Terminated.into() };
+            let execution = EarlierExecution::of(record, self.stamp.now);
+            runs.push(EarlierExecution { status, is_run: true, ..execution });
+        }
+        record.replaced_runs.extend(runs);
+        // The first run stays, because it has the original error.
+        while record.replaced_runs.len() > EARLIER_EXECUTIONS_MAX {
+            record.replaced_runs.remove(1);
+        }
+    }
 }
 
 /// The reply has the number of deleted runs.
@@ -50,13 +76,16 @@ pub(crate) fn expire_runs(plan: &mut Plan<'_>, command: &ExpireRuns) -> CommandR
     let keys = rows.limit(INSTANCES).keys(plan.view);
     let instances: BTreeSet<_> = keys.into_iter().map(|(_, _, cursor)| cursor.instance).collect();
     let has_expired =
-        |it: &EarlierExecution| it.is_run && it.status == status && it.ended < ended_before;
+        |it: &mut EarlierExecution| it.is_run && it.status == status && it.ended < ended_before;
     let mut count = 0;
     for instance in instances {
         let at = InstanceKey::new(hub, instance);
         let Some(mut record) = read::head(plan.view, &at) else { continue };
-        while let Some(index) = record.earlier.iter().position(has_expired) {
-            let generation = record.forget_execution(index).generation;
+        let expired = record.earlier.extract_if(.., has_expired);
+        let expired = expired.chain(record.replaced_runs.extract_if(.., has_expired));
+        for EarlierExecution { generation, .. } in expired {
+            // Lets `evolve` write the index rows again.
+            record.indexed_status = None;
             plan.push(Event::GenerationDiscarded { at: at.clone(), generation, later: true });
             count += 1;
         }

@@ -20,6 +20,9 @@ use crate::state::{
 use crate::time::nanos;
 use crate::{Effect, read};
 
+/// gRPC repeats a call within this time, in nanoseconds.
+const RETRY_TIME: i64 = 60_000_000_000;
+
 /// Starts an orchestration, whose id may be in use.
 ///
 /// For example, a client sends the start of `order-7` again, because the answer was lost. That must neither fail nor replace the
@@ -44,9 +47,10 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
     let obstacle = existing.as_ref().and_then(|it| plan.obstacle(&at, it, Rerun::NewStart));
     let runs_once = obstacle == Some(SkipReason::RunsOnce);
+    let may_be_own = command.is_retry && existing.as_ref().is_some_and(|it| is_new(plan, it));
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
-        ReuseDecision::Create if !runs_once => {}
+        ReuseDecision::Create if !runs_once && !may_be_own => {}
         ReuseDecision::Reject if is_repeated => return Ok(Reply::Repeated { id: at.instance }),
         _ if runs_once => return Err(Rejection::RunsOnce { instance: at.instance }),
         _ => return Err(Rejection::AlreadyExists { instance: at.instance }),
@@ -64,10 +68,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         _ => {}
     }
     plan.after_accepted_termination(&at, existing, |plan, existing| {
-        if let Some(old) = existing {
-            plan.end_generation(&at, old, &Ending::Replacement);
-        }
-        let mut record = new_record(plan, &at, request, None);
+        let inherited = existing.map(|old| plan.end_generation(&at, old, &Ending::Replacement));
+        let mut record = with_histories(new_record(plan, &at, request, None), inherited);
         plan.ask_handled_instance(&at, &mut record);
         plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
     });
@@ -77,6 +79,9 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
 pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     let at = InstanceKey::new(command.hub, command.instance);
     let record = plan.existing(&at)?;
+    if command.is_retry && is_new(plan, &record) {
+        return Err(Rejection::AlreadyExists { instance: at.instance });
+    }
     if !record.accepts(Request::Restart) {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
@@ -87,6 +92,13 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
     let request = restart_request(plan, &at, &record);
     create(plan, &at, Some(&record), request, None);
     Ok(Reply::Started { instance: at.instance })
+}
+
+/// Whether an earlier attempt of a call can have created the orchestration.
+///
+/// The answer to a start is lost, and the order has completed before gRPC repeats the call. A replacement would charge twice.
+fn is_new(plan: &Plan<'_>, record: &InstanceRecord) -> bool {
+    plan.stamp.now.saturating_sub(record.created) < RETRY_TIME
 }
 
 /// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
@@ -151,9 +163,16 @@ fn start_unless_active(
         let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
         plan.end_generation(at, old, &ending)
     });
-    let InstanceRecord { earlier, kept_generations, .. } = inherited.unwrap_or_default();
-    let record = new_record(plan, at, request, parent);
-    plan.write(at, InstanceRecord { earlier, kept_generations, ancestors, ..record });
+    let record = with_histories(new_record(plan, at, request, parent), inherited);
+    plan.write(at, InstanceRecord { ancestors, ..record });
+}
+
+/// Lets a new record list the histories that [`Plan::end_generation`] has kept of its predecessor.
+fn with_histories(record: InstanceRecord, inherited: Option<InstanceRecord>) -> InstanceRecord {
+    let Some(InstanceRecord { earlier, kept_generations, replaced_runs, .. }) = inherited else {
+        return record;
+    };
+    InstanceRecord { earlier, kept_generations, replaced_runs, ..record }
 }
 
 /// Returns the failure for a parent, if its child cannot replace `old`.
@@ -188,9 +207,8 @@ pub(crate) fn next_run(
     request: wire::CreateInstanceRequest,
     position: Position,
 ) -> InstanceRecord {
-    let earlier = ended.map(|old| plan.end_generation(at, old, &Ending::NextRun).earlier);
-    let record = new_record_at(plan, at, request, None, position);
-    InstanceRecord { earlier: earlier.unwrap_or_default(), ..record }
+    let inherited = ended.map(|old| plan.end_generation(at, old, &Ending::NextRun));
+    with_histories(new_record_at(plan, at, request, None, position), inherited)
 }
 
 /// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
@@ -210,10 +228,8 @@ pub(crate) fn create(
     request: wire::CreateInstanceRequest,
     parent: Option<Parent>,
 ) {
-    if let Some(old) = existing {
-        plan.end_generation(at, old.clone(), &Ending::Replacement);
-    }
-    let mut record = new_record(plan, at, request, parent);
+    let inherited = existing.map(|old| plan.end_generation(at, old.clone(), &Ending::Replacement));
+    let mut record = with_histories(new_record(plan, at, request, parent), inherited);
     if let Some(old) = existing.filter(|it| plan.is_undoing(at, it)) {
         // The ancestors mark it as a part of an undoing. A child leaves its handler, so no waiver would reach it.
         record.ancestors.clone_from(&old.ancestors);

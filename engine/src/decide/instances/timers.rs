@@ -92,6 +92,7 @@ fn fire_all(plan: &mut Plan<'_>, command: FireTimers, due: Vec<(i64, ActionKey)>
         operations.into_iter().for_each(|operation| entity.enqueue(plan, operation));
         entity.finish(plan);
     }
+    plan.resume_restored_hubs();
     plan.handle_due_ends(command.up_to.min(plan.clock));
     if more {
         plan.emit(Effect::TimerSet { due: plan.clock });

@@ -205,7 +205,9 @@ fn apply_action(
             hub,
             request: wire::RewindInstanceRequest { instance_id, reason, ..Default::default() },
         }),
-        JobAction::Restart => Command::Restart(Restart { hub, instance: instance_id }),
+        JobAction::Restart => {
+            Command::Restart(Restart { hub, instance: instance_id, is_retry: false })
+        }
         JobAction::RestartWithNewId => {
             start_copy(plan, step, at, record);
             return Ok(());

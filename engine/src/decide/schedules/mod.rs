@@ -154,10 +154,13 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     Ok(Reply::Done)
 }
 
-pub(crate) fn add_runs(plan: &mut Plan<'_>, command: AddRuns) -> CommandResult {
+pub(crate) fn add_runs(plan: &mut Plan<'_>, mut command: AddRuns) -> CommandResult {
     let overlap = command.overlap.map(|_| command.overlap());
     let mut schedule = Schedule::load(plan, command.at)?;
     let overlap = overlap.unwrap_or_else(|| schedule.record.spec.overlap());
+    if plan.has(Feature::UniqueRuns) {
+        command.runs.retain(|run| run.is_manual || !schedule.has_open_run(*run));
+    }
     if overlap == Overlap::Wait
         && schedule.record.waiting.len() + command.runs.len() > WAITING_RUNS_MAX
     {
@@ -247,6 +250,13 @@ impl Schedule {
         plan.push(Event::ScheduleWritten { at: self.at, record: Some(Box::new(self.record)) });
     }
 
+    /// Whether a run waits, or has started and not ended. Its orchestration may not exist yet.
+    fn has_open_run(&self, run: PlannedRun) -> bool {
+        let id = run.instance_id(&self.at.instance);
+        self.record.waiting.contains(&run)
+            || self.record.active_runs().any(|it| it.instance_id == id)
+    }
+
     /// Asks the leader for the next planned time after `now`. A past time that still waits for the leader stays possible.
     fn plan_again(&mut self, now: i64) {
         let record = &mut self.record;
@@ -296,6 +306,9 @@ impl Schedule {
             return RunOutcome::Skipped;
         }
         self.record.waiting.push(run);
+        plan.emit(
+            (self.record.waiting.len() == 1).then(|| Effect::RunsWait { at: self.at.clone() }),
+        );
         RunOutcome::Waiting
     }
 

@@ -229,8 +229,11 @@ fn a_handler_and_its_descendants_start_no_handler_even_after_a_restart() {
         partition.take_turn(&handler, vec![action(2, complete(Failed))]);
         assert_eq!(partition.instance_names(), ["C", "N", "tell"]);
         assert_eq!(partition.settled("o").handler.unwrap().status(), Failed);
-        partition
-            .propose(Command::Restart(command::Restart { hub: HUB, instance: handler.clone() }));
+        partition.propose(Command::Restart(command::Restart {
+            hub: HUB,
+            instance: handler.clone(),
+            is_retry: false,
+        }));
     }
 }
 

@@ -151,8 +151,11 @@ fn a_family_is_rewound_only_if_its_handler_has_begun_no_step_in_any_run() {
         partition.answer(&handler, vec![if has_step { schedule_activity(1) } else { timer(1, 0) }]);
         partition.answer(&handler, end(ContinuedAsNew));
         partition.answer(&handler, end(Failed));
-        partition
-            .propose(Command::Restart(command::Restart { hub: HUB, instance: handler.clone() }));
+        partition.propose(Command::Restart(command::Restart {
+            hub: HUB,
+            instance: handler.clone(),
+            is_retry: false,
+        }));
         partition.take_turn(&handler, end(Failed));
 
         assert!(!partition.try_rewind("c"), "a child never continues alone");
@@ -229,7 +232,11 @@ fn an_order_and_its_failed_handler_never_both_continue() {
         partition.answer("a", end(Failed));
         let handler = partition.handler_of("a");
         partition.answer(&handler, end(Failed));
-        let restart = Command::Restart(command::Restart { hub: HUB, instance: handler.clone() });
+        let restart = Command::Restart(command::Restart {
+            hub: HUB,
+            instance: handler.clone(),
+            is_retry: false,
+        });
         assert!(if is_restart {
             partition.propose(restart).is_ok()
         } else {

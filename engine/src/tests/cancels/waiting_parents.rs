@@ -18,7 +18,11 @@ fn the_failure_is_retriable_after_the_compensation_but_not_after_a_waiver() {
         if is_waived {
             partition.waive(&handler, "c");
         } else {
-            partition.propose(Command::Restart(Restart { hub: HUB, instance: handler.clone() }));
+            partition.propose(Command::Restart(Restart {
+                hub: HUB,
+                instance: handler.clone(),
+                is_retry: false,
+            }));
             partition.settle();
             assert_eq!(partition.child_ends(), (0, 0));
             partition.answer(&handler, end(Completed));

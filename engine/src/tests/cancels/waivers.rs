@@ -34,7 +34,12 @@ impl TestPartition {
     }
 
     pub(super) fn try_restart(&mut self, instance: &str) -> bool {
-        self.propose(Command::Restart(Restart { hub: HUB, instance: instance.into() })).is_ok()
+        self.propose(Command::Restart(Restart {
+            hub: HUB,
+            instance: instance.into(),
+            is_retry: false,
+        }))
+        .is_ok()
     }
 
     fn try_reset(&mut self, instance: &str) -> bool {

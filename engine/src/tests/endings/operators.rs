@@ -169,7 +169,9 @@ impl EndingSimulation {
             8..10 => suspend(instance, None),
             10..13 => resume(instance, None),
             13..15 => start(self.start_with_policy(instance)),
-            15 => Command::Restart(Restart { hub: HUB, instance: instance.into() }),
+            15 => {
+                Command::Restart(Restart { hub: HUB, instance: instance.into(), is_retry: false })
+            }
             16..19 => self.repair(instance, None),
             19..21 if self.has(Feature::Repairs) => {
                 let step = self.random.below(3) as u32;

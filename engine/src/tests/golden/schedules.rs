@@ -111,6 +111,7 @@ pub(crate) fn records() -> Vec<Entry> {
         last: 4,
         is_open: true,
         blocking_instance_id: "i".into(),
+        waiting: 0,
     };
     let request = wire::CreateInstanceRequest { name: "n".into(), ..Default::default() };
     let start = StartRunMessage { request, run: run() };

@@ -204,9 +204,10 @@ fn earlier_executions_stay_until_a_purge_or_a_restart() {
         targets: vec![PurgeTarget { instance: "a".into(), generation: 0 }],
         ..Default::default()
     };
-    for removal in
-        [Command::Purge(purge), Command::Restart(Restart { hub: HUB, instance: "a".into() })]
-    {
+    for removal in [
+        Command::Purge(purge),
+        Command::Restart(Restart { hub: HUB, instance: "a".into(), is_retry: false }),
+    ] {
         let mut partition = TestPartition::with_instance();
         let first = partition.record("a").generation;
         let stored = |partition: &mut TestPartition| {
@@ -268,7 +269,11 @@ fn a_recursive_termination_reaches_the_children_of_earlier_generations_but_not_o
         }
         partition.answer("a", vec![child(1, "other run"), fail("ValueError")]);
         partition.now += 1000;
-        partition.propose(Command::Restart(Restart { hub: HUB, instance: "a".into() }));
+        partition.propose(Command::Restart(Restart {
+            hub: HUB,
+            instance: "a".into(),
+            is_retry: false,
+        }));
         let children: Vec<_> = (0..300).map(|number| format!("c{number}")).collect();
         for id in &children {
             partition.answer(

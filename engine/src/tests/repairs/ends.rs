@@ -120,7 +120,9 @@ fn a_preview_names_the_events_that_no_history_has_room_for() {
 fn a_purge_and_a_restart_delete_the_kept_events() {
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: HUB, targets, ..Default::default() });
-    for removal in [purge, Command::Restart(Restart { hub: HUB, instance: "a".into() })] {
+    for removal in
+        [purge, Command::Restart(Restart { hub: HUB, instance: "a".into(), is_retry: false })]
+    {
         let mut partition = with_kept_events();
         assert_eq!(KEPT_EVENTS.with(()).keys(&partition.rows).len(), 2);
         assert!(partition.propose(removal).is_ok());

@@ -149,7 +149,8 @@ impl goldenscript::Runner for ScriptPartition {
             "resume" => Ok(self.propose(resume(&args.next()?, args.text("reason")))),
             "rewind" => Ok(self.rewind(&args.next()?, args.text("reason"))),
             "restart" => {
-                let restart = command::Restart { hub: HUB, instance: args.next()? };
+                let restart =
+                    command::Restart { hub: HUB, instance: args.next()?, is_retry: false };
                 Ok(self.propose(Command::Restart(restart)))
             }
             "purge" => self.purge(&mut args),

@@ -330,6 +330,7 @@ pub(crate) fn show_effect(effect: &Effect) -> String {
         Effect::RunsOmitted { skipped, missed, .. } => {
             format!("runs omitted: {skipped} skipped, {missed} missed")
         }
+        Effect::RunsWait { at } => format!("runs of {} wait", at.instance),
         Effect::LongGapBegan { at } => format!("long gap began: {}", at.instance),
         Effect::LimitsChanged => "limits changed".into(),
         Effect::PermitsChanged => "permits changed".into(),

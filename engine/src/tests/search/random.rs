@@ -53,7 +53,7 @@ fn random_command(random: &mut Random, partition: &TestPartition, id: &str) -> C
         // This id collects more executions than a record keeps.
         0..3 if id == "0" => Command::Sweep(Sweep {}),
         0 => start(request),
-        1 => Command::Restart(Restart { hub: HUB, instance: id.into() }),
+        1 => Command::Restart(Restart { hub: HUB, instance: id.into(), is_retry: false }),
         2 => purge(id),
         3 => Command::Sweep(Sweep {}),
         // A long history makes a purge leave a tombstone.

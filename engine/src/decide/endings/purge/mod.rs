@@ -39,7 +39,7 @@ impl DeletionBudget {
     fn spend(&mut self, record: &InstanceRecord) -> bool {
         let mut rows = u64::from(record.history_events).saturating_add(record.next_number);
         let mut bytes = record.history_bytes;
-        for earlier in record.earlier.iter().chain(&record.kept_generations) {
+        for earlier in record.replaced_executions() {
             (rows, bytes) =
                 (rows + u64::from(earlier.history_events), bytes + earlier.history_bytes);
         }
@@ -141,9 +141,11 @@ impl Plan<'_> {
         !self.predates(Feature::Waivers) && record.handler_before_purge().is_some()
     }
 
-    /// Retention waits for the activities that an orchestration has not awaited, and for an undoing that is due.
+    /// Retention waits for the activities that an orchestration has not awaited, for an undoing that is due, and for the end of the
+    /// retention of each replaced run.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        read::has_unawaited_activities(self.view, at, record)
+        !record.replaced_runs.is_empty()
+            || read::has_unawaited_activities(self.view, at, record)
             || (!self.predates(Feature::Waivers)
                 && read::due_handler(self.view, at, record).is_some())
     }

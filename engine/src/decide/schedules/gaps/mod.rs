@@ -6,12 +6,9 @@
 
 use durahub_proto::own::ScheduleGap;
 
-use super::{SECOND, Schedule};
+use super::Schedule;
 use crate::Effect;
 use crate::decide::Plan;
-
-/// A gap is long from this length on. Replicas store the result, so a change needs a new feature.
-const LONG_GAP: i64 = 15 * 60 * SECOND;
 
 /// The planned times to which one command of the leader has given no run.
 #[derive(Clone, Copy)]
@@ -43,8 +40,8 @@ impl Schedule {
         let was_long = record.long_gap.as_ref().is_some_and(|it| it.is_open);
         // No run starts before the next planned time, and none has started during an outage.
         let is_long = was_long
-            || record.next.is_none_or(|next| next.saturating_sub(gap.since) >= LONG_GAP)
-            || now.saturating_sub(due) >= LONG_GAP;
+            || record.next.is_none_or(|next| next.saturating_sub(gap.since) >= ScheduleGap::LONG)
+            || now.saturating_sub(due) >= ScheduleGap::LONG;
         if is_long {
             record.long_gap = Some(gap.clone());
         }

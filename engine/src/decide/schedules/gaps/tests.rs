@@ -2,7 +2,7 @@
 
 use durahub_proto::own::{self, Overlap, ScheduleGap};
 
-use super::SECOND;
+use super::super::SECOND;
 use crate::command::{AddRuns, Feature, PauseSchedule, PutSchedule};
 use crate::state::{PlannedRun, ScheduleRecord};
 use crate::tests::builders::key;
@@ -87,6 +87,7 @@ fn one_skipped_night_is_a_long_gap_that_outlasts_the_next_run() {
         last: 2 * DAY,
         is_open: true,
         blocking_instance_id: "s-1970-01-02T00:00:00Z".into(),
+        waiting: 0,
     };
     assert_eq!(leader.record().long_gap.as_ref(), Some(&first_night));
     assert!(first_night.needs_attention(30 * DAY));

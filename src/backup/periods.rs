@@ -1,0 +1,28 @@
+//! Lets the deadlines and idle times of a restored cluster [begin afresh](crate::engine::state::RestoreMark).
+
+use durahub_cluster::backup::restore::Restore;
+
+use crate::engine::read;
+use crate::engine::state::{HubId, HubRecord};
+use crate::partition::state_machine::EngineView;
+use crate::policy::idle_entities::IdleRules;
+
+/// Marks the task hubs with such rules in the loaded partitions. Blocks the calling thread.
+pub(super) fn mark_hubs(restore: &Restore, partitions: u32) -> std::io::Result<()> {
+    let mut marked = Vec::<HubId>::new();
+    restore.change_group(0, |rows| {
+        let view = EngineView(rows);
+        let has_periods = |hub: &HubRecord| {
+            IdleRules::of(&hub.settings).count() > 0
+                || read::end_rules_of(&view, hub.id).is_some_and(|it| !it.deadlines.is_empty())
+        };
+        marked = read::hubs(&view).into_values().filter(has_periods).map(|hub| hub.id).collect();
+        Default::default()
+    })?;
+    // Each change reads all rows of its partition.
+    if marked.is_empty() {
+        return Ok(());
+    }
+    let marks = read::restore_marks(&marked);
+    (1..=partitions).try_for_each(|group| restore.change_group(group, |_| marks.clone()))
+}
