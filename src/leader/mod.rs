@@ -467,7 +467,7 @@ async fn fire_timers(dispatcher: Arc<Dispatcher>, partition: Partition, earliest
             "cannot fire timers now; the leader will try again"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
-    } else if let Some(due) = earliest {
+    } else if let Some(due) = earliest.filter(|due| *due != read::AT_ONCE) {
         // A client can set a due time in the distant past, so the subtraction must not overflow.
         let lag = dispatcher.clock.now().saturating_sub(due);
         metrics::histogram!(names::TIMER_LAG).record(seconds(lag));

@@ -32,7 +32,8 @@ async fn find_gaps(dispatcher: &Dispatcher, partition: &Partition) {
             .read_stale(|rows| read::schedules_after(&EngineView(rows), after.take(), BATCH));
         let Some((last, _)) = schedules.last() else { return };
         after = Some(last.clone());
-        for (at, _) in schedules.into_iter().filter(|(_, record)| record.long_gap.is_some()) {
+        let may_have_gap = |it: &ScheduleRecord| it.long_gap.is_some() || !it.waiting.is_empty();
+        for (at, _) in schedules.into_iter().filter(|(_, record)| may_have_gap(record)) {
             dispatcher.metrics.gaps.add(at);
         }
         tokio::task::yield_now().await;

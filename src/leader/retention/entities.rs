@@ -16,7 +16,7 @@ use crate::engine::read::{self, Idleness};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, View, decode_answer};
 use crate::partition::leads;
-use crate::partition::state_machine::{EngineView, Partition};
+use crate::partition::state_machine::Partition;
 use crate::policy::idle_entities::IdleRules;
 
 /// Number of index rows that one read covers.
@@ -101,12 +101,17 @@ impl Expiry<'_> {
     async fn run(&mut self, earlier: Scan) -> Result<Option<Scan>, Error> {
         let hub = self.hub;
         let since = self.task.clock.now().saturating_sub(self.time.as_nanos() as i64);
+        let begin = read_local(self.partition, move |view| read::periods_begin(view, hub)).await?;
+        // No entity has been idle for long enough since a restore.
+        if begin.is_none_or(|begin| begin >= since) {
+            return Ok(Some(earlier));
+        }
         let mut scan = Scan { reached: earlier.reached, needed: Vec::new() };
         let mut candidates = earlier.needed;
         let mut has_rows = true;
         while has_rows || !candidates.is_empty() {
             let count = STEP * self.pace.next_step().await;
-            if !self.may_continue() {
+            if !leads(self.partition) {
                 return Ok(None);
             }
             if has_rows && candidates.len() < count {
@@ -119,6 +124,8 @@ impl Expiry<'_> {
                 scan.reached = rows.last().cloned().or(scan.reached);
                 let ids = rows.into_iter().map(|it| it.instance);
                 candidates.extend(ids.filter(|id| self.rules.time_of(id) == Some(self.time)));
+            } else if !self.rules_still_apply().await? {
+                return Ok(None);
             } else {
                 let next = candidates.split_off(candidates.len().saturating_sub(count));
                 scan.needed.extend(self.delete(next, since).await?);
@@ -128,12 +135,9 @@ impl Expiry<'_> {
         Ok((scan.needed.len() < NEEDED_MAX).then_some(scan))
     }
 
-    /// A pass can take long, and an operator who corrects a rule must stop its deletions at once.
-    fn may_continue(&self) -> bool {
-        let hub =
-            self.task.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.summary.hub));
-        leads(self.partition)
-            && hub.is_some_and(|it| !it.is_frozen() && IdleRules::of(&it.settings) == *self.rules)
+    async fn rules_still_apply(&self) -> Result<bool, Error> {
+        let hub = self.task.active_hub(&self.summary.hub, self.hub).await?;
+        Ok(hub.is_some_and(|it| IdleRules::of(&it.settings) == *self.rules))
     }
 
     /// Deletes the idle ones among some entities. Returns those that the next pass must check again.

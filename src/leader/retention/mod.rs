@@ -9,7 +9,10 @@
 //! was restarted in the meantime remains. [`pace`] leaves time for other work.
 //!
 //! Each instance is purged according to its own status and time. It stays as long as one of its descendants is running,
-//! as long as an unfinished compensation needs it, and as long as its parent may need it.
+//! as long as an unfinished compensation needs it, as long as its parent may need it, and as long as a run that it has replaced.
+//!
+//! A pass can take minutes, and an operator who has typed `1s` for `1y` must be able to stop it. So each step that deletes
+//! first asks the leader of the metadata group whether its rule still applies.
 //!
 //! [`earlier_runs`] and [`entities`] are further parts of a pass.
 
@@ -33,6 +36,7 @@ use crate::engine::command::{Purge, PurgeTarget, Waive};
 use crate::engine::read::{
     self, GetHead, GetParent, ListFilter, ListOrder, ParentAnswer, TreeNode, TreeNodeRef,
 };
+use crate::engine::state::HubRecord;
 use crate::engine::{
     Command, HubId, InstanceKey, InstanceSizes, ListCursor, Rejection, Reply, View, decode_answer,
 };
@@ -95,6 +99,15 @@ fn status_label(status: OrchestrationStatus) -> &'static str {
     }
 }
 
+/// The retention time of one status in one task hub, as a pass has read it.
+#[derive(Clone, Copy)]
+struct Rule<'a> {
+    hub_name: &'a str,
+    hub: HubId,
+    status: OrchestrationStatus,
+    time: Duration,
+}
+
 /// Purges expired instances in the partitions that this node leads.
 pub(crate) struct RetentionTask {
     pub(crate) metadata: Partition,
@@ -144,11 +157,9 @@ impl RetentionTask {
             next = next.into_iter().chain(of_entities).min();
             for (status, time) in defaults.for_hub(hub).expiring_statuses() {
                 next = next.into_iter().chain([time]).min();
+                let rule = Rule { hub_name: name, hub: hub.id, status, time };
                 for partition in self.partitions.all().iter().filter(|partition| leads(partition)) {
-                    match self
-                        .purge_expired(partition, hub.id, status, time, &mut pace, &mut summary)
-                        .await
-                    {
+                    match self.purge_expired(partition, rule, &mut pace, &mut summary).await {
                         Ok(due) => next = next.into_iter().chain(due).min(),
                         // The next pass tries again. If another node leads the partition by then, that node purges the
                         // instances.
@@ -166,17 +177,28 @@ impl RetentionTask {
         next
     }
 
+    /// Reads a task hub with all acknowledged changes, because this node's copy can lag. `None` if it is frozen or deleted.
+    async fn active_hub(&self, name: &str, id: HubId) -> Result<Option<HubRecord>, Error> {
+        let hub = self.metadata.read(|rows| read::hub(&EngineView(rows), name)).await?;
+        Ok(hub.filter(|it| it.id == id && !it.is_frozen()))
+    }
+
+    async fn still_applies(&self, rule: Rule<'_>) -> Result<bool, Error> {
+        let Some(hub) = self.active_hub(rule.hub_name, rule.hub).await? else { return Ok(false) };
+        let times = self.policy.get().retention.for_hub(&hub);
+        Ok(times.expiring_statuses().any(|it| it == (rule.status, rule.time)))
+    }
+
     /// Purges the expired instances of one partition that have one status. Returns the time until the next instance
     /// with this status expires, or `None` if there is none.
     async fn purge_expired(
         &self,
         partition: &Partition,
-        hub: HubId,
-        status: OrchestrationStatus,
-        time: Duration,
+        rule: Rule<'_>,
         pace: &mut Pace,
         summary: &mut PurgeSummary,
     ) -> Result<Option<Duration>, Error> {
+        let Rule { hub, status, time, .. } = rule;
         let time = i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
         let cut_off = self.clock.now().saturating_sub(time);
         let list = ListFilter {
@@ -187,8 +209,9 @@ impl RetentionTask {
             ..Default::default()
         };
         let mut after = None::<ListCursor>;
-        let is_frozen = || partition.read_stale(|rows| read::hub_frozen(&EngineView(rows), hub));
-        while leads(partition) && !is_frozen() {
+        // An instance can go only after the runs that it has replaced.
+        let oldest_run = self.expire_runs(partition, rule, cut_off, pace).await?;
+        while leads(partition) {
             let limit = STEP * pace.next_step().await;
             let (part, cursor) = (list.clone(), after.take());
             let (expired, reached) = read_local(partition, move |view| {
@@ -197,7 +220,7 @@ impl RetentionTask {
                 let nodes = ids.filter_map(|id| {
                     read::tree_node(view, part.hub, &TreeNodeRef::root(id), 0, None)
                 });
-                (nodes.collect::<Vec<_>>(), slice.reached)
+                (nodes.filter(|it| !it.has_replaced_runs).collect::<Vec<_>>(), slice.reached)
             })
             .await?;
             let needed = expired.iter().map(|node| self.parent_needs(hub, node, status));
@@ -217,6 +240,9 @@ impl RetentionTask {
                     targets.push(node.target);
                 }
             }
+            if !targets.is_empty() && !self.still_applies(rule).await? {
+                return Ok(None);
+            }
             let purge = |it: &[_]| self.propose_purge(partition, hub, status, cut_off, it.to_vec());
             let counts = futures::future::join_all(targets.chunks(STEP).map(purge)).await;
             summary.count(partition.id(), status_label(status), counts.iter().flatten().sum());
@@ -226,7 +252,6 @@ impl RetentionTask {
                 break;
             }
         }
-        let oldest_run = earlier_runs::expire(partition, hub, status, cut_off, pace).await?;
         let list = ListFilter { from: Some(cut_off), before: None, ..list };
         let now = self.clock.now();
         let first =
