@@ -29,6 +29,7 @@ COPY --from=build --chown=65532:65532 /image/data /data
 # The user id must be a number. With a name, Kubernetes cannot check that the user is not root (runAsNonRoot).
 USER 65532:65532
 # Variables win over a configuration file. To change the folder or an address, set its variable or its flag.
+# The node starts only with a choice of authentication, such as DURAHUB_AUTH_MODE=none for an open server.
 ENV PATH=/usr/bin \
     DURAHUB_DATA_DIR=/data/durahub \
     DURAHUB_GRPC_ADDR=0.0.0.0:8080 \

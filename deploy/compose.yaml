@@ -21,6 +21,9 @@ x-node: &node
 x-cluster: &cluster
   DURAHUB_INITIAL_CLUSTER: 1=node1:8083,2=node2:8083,3=node3:8083
   DURAHUB_TASK_HUBS: default
+  # Only this machine and the containers of this network can reach the nodes. So they need no credentials.
+  DURAHUB_AUTH_MODE: none
+  DURAHUB_TRUST_PEER_NETWORK: "true"
 
 services:
   node1:

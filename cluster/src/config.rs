@@ -87,6 +87,8 @@ pub struct Options {
     pub initial_members: BTreeMap<u64, String>,
     /// Peer addresses of nodes in a running cluster. A node with an empty data folder asks these nodes to let it join.
     pub join: Vec<String>,
+    /// If set, this node accepts no other node, and does not start as a member of a cluster. The text says how to change that.
+    pub peer_refusal: Option<&'static str>,
     /// Zone (failure domain) of this node, for example its data center. The replicas of a partition are spread over
     /// different zones. Empty if the cluster has no zones.
     pub zone: String,
@@ -147,6 +149,7 @@ impl Default for Options {
             peer_address: String::new(),
             initial_members: BTreeMap::new(),
             join: Vec::new(),
+            peer_refusal: None,
             zone: String::new(),
             replication_factor: 3,
             transport: Arc::new(NoPeers),

@@ -239,6 +239,14 @@ pub enum StartError {
         /// Description of the allowed values.
         rule: &'static str,
     },
+    /// The data folder belongs to a cluster, but this node may accept no other node.
+    #[error(
+        "this node is a member of a cluster, but whoever reaches its peer port could join and read all data: {remedy}"
+    )]
+    PeersRefused {
+        /// How the operator lets other nodes in.
+        remedy: &'static str,
+    },
     /// The cluster rejects this node.
     #[error("the cluster refuses this node: {reason}")]
     Refused {

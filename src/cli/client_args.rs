@@ -39,6 +39,10 @@ impl ClientArgs {
         self.tls(url, HTTP2).map(Dialer)
     }
 
+    pub(super) fn has_credential(&self) -> bool {
+        self.token.is_some() || self.token_file.is_some() || self.cert_file.is_some()
+    }
+
     /// Creates a client for the HTTP port.
     pub(super) fn http_client(&self, url: &Uri) -> anyhow::Result<reqwest::Client> {
         Ok(self.tls(url, HTTP1)?.http_client_builder().no_proxy().build()?)

@@ -179,6 +179,10 @@ impl ServerArgs {
         Ok(durable_task_client(self.connect(Some(task_hub)).await?))
     }
 
+    pub(super) fn has_credential(&self) -> bool {
+        self.dial.has_credential()
+    }
+
     pub(super) async fn connect_as_operator(&self) -> Result<AdminClient, Failure> {
         admin_client(&self.endpoint.url, &self.dial).await
     }

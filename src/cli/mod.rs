@@ -219,6 +219,7 @@ enum ConfigCommand {
 pub fn main() -> ExitCode {
     panics::install();
     platform::enable_escape_sequences();
+    platform::keep_new_files_private();
     let matches = values::with_common_rules(Cli::command()).try_get_matches().unwrap_or_else(|error| {
         if age_key::contains_secret(&error.to_string()) {
             let text = "an argument is a secret key; save it in a file, and name this file in --secret-key-file\n";
@@ -289,7 +290,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
             flags: UnlistedFlags(mut flags),
         }) => {
             flags.config = flags.config.or(file);
-            let config = load(&flags)?;
+            let config = load(&flags)?.with_checked_ports()?;
             let warnings = if without_files {
                 node::check_without_files(&config)?;
                 Vec::new()
@@ -328,7 +329,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
 
 fn serve(flags: Flags) -> anyhow::Result<()> {
     let file = Config::file(&flags, |name| std::env::var(name).ok());
-    let source = node::ConfigSource::new(file, move || load(&flags));
+    let source = node::ConfigSource::new(file, move || load(&flags)?.with_checked_ports());
     let config = source.load()?;
     let style = if config.log_format.is_text() { LineFormat::Text } else { LineFormat::Json };
     logs::start(&config.log_level, style)?;

@@ -20,6 +20,7 @@ mod allowed;
 mod declare;
 mod flags;
 mod opentelemetry;
+mod ports;
 mod problems;
 mod settings;
 mod values;
@@ -32,6 +33,7 @@ use crate::input::choice::most_similar;
 use crate::input::{age_key, duration, file};
 use declare::Setting;
 pub use flags::{Flags, UnlistedFlags};
+pub(crate) use ports::PEER_CHOICES;
 pub use problems::{ConfigErrors, Problem};
 pub use settings::{
     AuditConfig, AuthConfig, AuthMode, Config, JwtConfig, LimitsConfig, LogFormat,
@@ -57,8 +59,7 @@ impl Config {
         let file = Config::file(flags, variable).map(|path| read_file(&path, &mut problems));
 
         let (mut config, mut of_opentelemetry) = (Config::default(), Vec::new());
-        let (mut warnings, mut has_auth_mode, mut origin_of_attributes) =
-            (Vec::new(), false, String::new());
+        let (mut warnings, mut origin_of_attributes) = (Vec::new(), String::new());
         for mut setting in config.settings() {
             let from_variable = |name: &str| {
                 Some((
@@ -89,7 +90,6 @@ impl Config {
             if setting.key == "tracing.resource_attributes" {
                 origin_of_attributes.clone_from(&origin);
             }
-            has_auth_mode |= setting.key == "auth.mode";
             if (setting.set)(&value).is_none() {
                 let is_foreign = origin.starts_with("variable OTEL_");
                 let found = if is_foreign { &mut of_opentelemetry } else { &mut problems };
@@ -121,16 +121,17 @@ impl Config {
         );
         config.unused.extend(opentelemetry::ignored(variable, config.tracing.endpoint.is_some()));
         let changed = config.changed_settings().into_iter().map(|(key, _)| key);
-        let of_auth = changed.filter(|key| key.starts_with("auth.") && key != "auth.open_metrics");
+        let of_auth = changed.filter(|key| key.starts_with("auth."));
+        let of_auth = of_auth.filter(|key| key != "auth.mode" && key != "auth.open_metrics");
         let of_auth = of_auth.collect::<Vec<_>>().join(", ");
-        match (config.auth.mode.is_empty() && !of_auth.is_empty(), has_auth_mode) {
+        match (config.auth.modes().is_empty() && !of_auth.is_empty(), config.auth.mode.is_some()) {
             (false, _) => {}
             (true, true) => warnings.push(format!(
                 "auth.mode is none, so all callers may do everything, and these settings have no effect: {of_auth}"
             )),
             (true, false) => problems.push(Problem {
                 key: "auth.mode".to_owned(),
-                value: "\"none\"".to_owned(),
+                value: "\"\"".to_owned(),
                 origin: format!("not set, together with {of_auth}"),
                 remedy: "all callers could do everything; set it to token, jwt or certificate, or to none for an open server".to_owned(),
             }),

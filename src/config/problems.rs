@@ -102,7 +102,7 @@ pub(super) fn conflicts(config: &Config) -> Vec<(&'static str, &'static str)> {
     refuse_if(peer_tls.key_file.is_some() != peer_cert, "peer_tls.key_file", remedy);
     refuse_if(peer_tls.ca_file.is_some() != peer_cert, "peer_tls.ca_file", remedy);
 
-    let has = |mode: AuthMode| auth.mode.contains(&mode);
+    let has = |mode: AuthMode| auth.modes().contains(&mode);
     let is_incomplete = has(AuthMode::Certificate) && !(cert && tls.client_ca_file.is_some());
     let remedy = "certificate needs tls.cert_file and tls.client_ca_file";
     refuse_if(is_incomplete, "auth.mode", remedy);

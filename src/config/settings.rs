@@ -53,7 +53,7 @@ settings! {
         /// Like skip_time, but only while a client waits for the end of an orchestration. So a test can raise an event before
         /// a deadline. Needs the setting ephemeral.
         skip_time_while_waiting: bool = false, any();
-        /// Fails a client's wait for an instance if the setting hold-on of its task hub holds that instance, a descendant or its
+        /// Fails a client's wait for an instance if the server holds that instance, a descendant or its
         /// handler. A test then shows the bug instead of timing out. Needs the setting ephemeral.
         fail_waits_on_hold: bool = false, any();
         /// Ends the process at once when its standard input closes. With a pipe as its input, the server of a test so ends
@@ -73,6 +73,10 @@ settings! {
         /// also empty: peer_addr.
         advertise_peer: Option<String> = None,
             or("", text("HOST:PORT", "HOST:PORT with a port from 1 to 65535", is_host_and_port));
+        /// States that only the nodes and their operators can reach the peer port. Whoever reaches it can then read and change
+        /// all data. Without this setting or peer_tls, a node accepts no other node if it has authentication, or if peer_addr
+        /// is not on loopback.
+        trust_peer_network: bool = false, any();
         /// Number of this node, unique in its cluster. The number of a removed node cannot be used again. Set it on the
         /// nodes of initial_cluster. auto: the number in the data directory. For a new directory, the cluster chooses a
         /// number.
@@ -117,9 +121,9 @@ settings! {
         dynamic_task_hubs: bool = false, any(), also: Some("DTS_USE_DYNAMIC_TASK_HUBS");
         /// Allows clients to create and delete task hubs. Set it to false to answer these calls with PERMISSION_DENIED.
         task_hub_calls: bool = true, any();
-        /// What happens if a worker's code does not fit a history, in task hubs without their own setting. fail: the
-        /// orchestration fails. hold: it waits until the deploy is rolled back.
-        on_nondeterminism: OnNondeterminism = OnNondeterminism::Fail, one_of(), reload: true;
+        /// What happens if a worker's code does not fit a history, in task hubs without their own setting. hold: the
+        /// orchestration waits until the deploy is rolled back. fail: it fails.
+        on_nondeterminism: OnNondeterminism = OnNondeterminism::Hold, one_of(), reload: true;
         /// Minimum level of log lines. The level can differ between modules, for example info,durahub::dispatch=debug.
         /// Use debug to find the cause of a problem.
         log_level: String = "info".to_owned(), log_filter(), reload: true, also: Some("DTS_EMULATOR_LOG_LEVEL");
@@ -389,8 +393,9 @@ settings! {
     /// Authentication and authorization.
     pub struct AuthConfig {
         /// Ways to authenticate, comma separated: token (auth.tokens_file), jwt (auth.jwt), certificate
-        /// (tls.client_ca_file). Set it before other machines can reach this node. none: all callers may do everything.
-        mode: Vec<AuthMode> = Vec::new(), none_or(list(one_of(), are_different));
+        /// (tls.client_ca_file). none: all callers may do everything. Empty: like none, but the node starts only if
+        /// its ports for clients are on loopback.
+        mode: Option<Vec<AuthMode>> = None, or("", none_or(list(one_of(), are_different)));
         /// File with static tokens (TOML), each with its name, hash, grants and expiry time. Create an entry with
         /// durahub token new. The node reads the file again when it changes.
         tokens_file: Option<PathBuf> = None, file("TOML file");

@@ -309,7 +309,7 @@ fn security_settings_are_read_from_nested_tables_and_checked_together() {
         tokens_file = 't'\ngrants = ['ci=admin@*', 'claim.roles:ops=worker@a']\n\
         [auth.jwt]\njwks_url = 'https://a/b'\nissuer = 'i'\naudience = ['x']\n";
     let config = load(&Case { file: Some(file), ..Case::default() }).unwrap();
-    assert_eq!(config.auth.mode, [AuthMode::Token, AuthMode::Jwt]);
+    assert_eq!(config.auth.modes(), [AuthMode::Token, AuthMode::Jwt]);
     assert_eq!(config.auth.jwt.jwks_url.as_deref(), Some("https://a/b"));
     let printed = config.to_toml();
     assert_eq!(load(&Case { file: Some(&printed), ..Case::default() }).unwrap(), config);

@@ -39,6 +39,8 @@ pub struct PortSecurity {
     pub peer_tls: bool,
     /// Whether the certificates of all nodes must contain the same name, `peer_tls.name`.
     pub peer_name: bool,
+    /// Whether the node accepts no other node.
+    pub is_peer_port_closed: bool,
 }
 
 impl Banner<'_> {
@@ -99,7 +101,9 @@ impl Banner<'_> {
     /// warns about ports that other machines can reach without TLS. Returns `None` if all ports are protected or local.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        let PortSecurity { auth, grpc_tls, http_tls, peer_tls, .. } = self.security;
+        let PortSecurity { auth, grpc_tls, http_tls, peer_tls, is_peer_port_closed, .. } =
+            self.security;
+        let is_peer_port_safe = peer_tls || is_peer_port_closed;
         let reachable_ports = |is_protected: [bool; 3]| {
             let ports = [("gRPC", self.grpc), ("HTTP", self.http), ("peer", self.peer)];
             let ports = ports.into_iter().zip(is_protected).filter(|((_, addr), is_protected)| {
@@ -107,14 +111,14 @@ impl Banner<'_> {
             });
             ports.map(|((name, addr), _)| format!("{name} {addr}")).collect::<Vec<_>>().join(", ")
         };
-        let without_auth = reachable_ports([auth, auth, peer_tls]);
+        let without_auth = reachable_ports([auth, auth, is_peer_port_safe]);
         if !without_auth.is_empty() {
             return Some(format!(
                 "this node is reachable from other machines without authentication ({without_auth}): every client can \
                  read and change all data; set auth.mode and peer_tls, or use a private network"
             ));
         }
-        let without_tls = reachable_ports([grpc_tls, http_tls, peer_tls]);
+        let without_tls = reachable_ports([grpc_tls, http_tls, is_peer_port_safe]);
         (!without_tls.is_empty()).then(|| {
             format!(
                 "this node is reachable from other machines without TLS ({without_tls}): others in the network can \
@@ -227,6 +231,7 @@ mod tests {
     #[test]
     fn ports_without_tls_lead_to_a_warning() {
         let protected = PortSecurity {
+            is_peer_port_closed: false,
             auth: true,
             grpc_tls: true,
             http_tls: true,

@@ -17,7 +17,7 @@ use crate::auth::{
     SessionSettings, SetupError, Unauthenticated,
 };
 use crate::clock::Clock;
-use crate::config::{AuthConfig, AuthMode, Config};
+use crate::config::{AuthConfig, AuthMode, Config, PEER_CHOICES};
 use crate::node::banner::PortSecurity;
 use crate::node::file_watcher::WatchedFiles;
 use crate::telemetry::spans::read_headers;
@@ -37,6 +37,7 @@ pub(crate) struct Security {
     pub(crate) audit: AuditLog,
     /// Files that the node reads again when they change.
     pub(crate) files: WatchedFiles,
+    accepts_peers: bool,
 }
 
 /// TLS of the three ports. `None` for ports without TLS.
@@ -176,7 +177,7 @@ impl Security {
         };
         let authorizer = Authorizer::start(settings, audit.clone(), clock.clone()).await;
         let authorizer = authorizer.map_err(|error| unusable_files(Vec::new(), Some(error)))?;
-        Ok(Security { tls, authorizer, audit, files })
+        Ok(Security { tls, authorizer, audit, files, accepts_peers: config.accepts_peers() })
     }
 
     /// Returns the security of the connections between nodes.
@@ -189,7 +190,10 @@ impl Security {
 
     /// Returns the authorizer for the calls of operators at the peer port.
     pub(crate) fn operator_authorizer(&self) -> Arc<dyn AdminAuthorizer> {
-        Arc::new(OperatorGuard(self.authorizer.clone()))
+        match self.accepts_peers || !self.authorizer.is_open() {
+            true => Arc::new(OperatorGuard(self.authorizer.clone())),
+            false => Arc::new(NoOperators),
+        }
     }
 
     /// Returns the authentication and encryption of the ports, for the warnings of the startup banner.
@@ -199,6 +203,7 @@ impl Security {
             grpc_tls: self.tls.grpc.is_some(),
             http_tls: self.tls.http.is_some(),
             peer_tls: self.tls.peer.is_some(),
+            is_peer_port_closed: !self.accepts_peers,
             peer_name: self.tls.peer.as_ref().is_some_and(|peer| peer.has_shared_name()),
         }
     }
@@ -227,7 +232,7 @@ fn peer_files(config: &Config) -> Option<PeerFiles> {
 }
 
 fn access_settings(auth: &AuthConfig) -> AuthSettings {
-    let uses = |mode: AuthMode| auth.mode.contains(&mode);
+    let uses = |mode: AuthMode| auth.modes().contains(&mode);
     let jwt = &auth.jwt;
     let keys = match (&jwt.jwks_file, &jwt.jwks_url) {
         (Some(path), _) => Some(KeySource::File(path.clone())),
@@ -243,7 +248,7 @@ fn access_settings(auth: &AuthConfig) -> AuthSettings {
     let session_key_file =
         if auth.oidc.client_id.is_some() { auth.oidc.session_key_file.clone() } else { None };
     AuthSettings {
-        requires_credentials: !auth.mode.is_empty(),
+        requires_credentials: !auth.modes().is_empty(),
         tokens: if uses(AuthMode::Token) { auth.tokens_file.clone() } else { None },
         jwt: keys.map(|keys| JwtSettings {
             keys,
@@ -317,5 +322,16 @@ impl AdminAuthorizer for OperatorGuard {
             Denial::Unauthenticated(_) => Status::unauthenticated(denied.to_string()),
             Denial::Forbidden(text) => Status::permission_denied(text),
         })
+    }
+}
+
+/// Refuses each call at a peer port that nothing protects. A stranger could take a backup there.
+struct NoOperators;
+
+impl AdminAuthorizer for NoOperators {
+    fn admit(&self, _: &str, _: &str, _: &MetadataMap, _: &Extensions) -> Result<(), Status> {
+        Err(Status::unauthenticated(format!(
+            "this peer port is closed; run the command on the node's machine with the gRPC port, or set auth.mode, or {PEER_CHOICES}"
+        )))
     }
 }

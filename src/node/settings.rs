@@ -9,7 +9,7 @@ use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
 use crate::admission::throttle::{CallThrottle, ThrottleSettings};
 use crate::api::{ApiSettings, FRAMING_BYTES};
 use crate::auth::oidc::OidcSettings;
-use crate::config::{Config, LimitsConfig, OnNondeterminism};
+use crate::config::{Config, LimitsConfig, OnNondeterminism, PEER_CHOICES};
 use crate::dispatch::{DispatchSettings, LeaseTimes};
 use crate::engine;
 use crate::http::HttpSettings;
@@ -53,6 +53,7 @@ pub(crate) fn cluster_settings(
     options.peer_address = advertised.cloned().unwrap_or_else(|| peer.to_string());
     options.initial_members = config.initial_cluster.clone();
     options.join = config.join.clone();
+    options.peer_refusal = (!config.accepts_peers()).then_some(PEER_CHOICES);
     options.archives_logs = config.backup.continuous.is_some();
     options.archive_interval = config.backup.continuous.unwrap_or_default();
     options.backup_keys = config.backup.encrypt_to.clone();

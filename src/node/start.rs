@@ -74,6 +74,7 @@ pub(super) async fn start(
     let pressure = Pressure::new();
     configure_pressure(&pressure, config);
     let settings = node_settings(config, &scheduler_clock, ports.addresses.peer, &pressure);
+    let peer_refusal = settings.options.peer_refusal;
     let (node, effect_router) =
         start_partitions(config, settings, &security, &ports, shutdown).await?;
     let node_id = node.identity().node;
@@ -85,6 +86,7 @@ pub(super) async fn start(
         node.admin(),
         security.operator_authorizer(),
         ports.connections.peer.clone(),
+        peer_refusal,
     );
     let changes = change_policy(&security);
     ports.services.start_operators(OperatorRequests { cluster: node.admin(), changes });

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// `SO_REUSEADDR` allows a bind while connections of the previous server process are still closing.
@@ -67,3 +68,9 @@ pub(crate) fn port_owner_command(port: u16) -> String {
 
 /// Terminals of Unix always understand them.
 pub(crate) fn enable_escape_sequences() {}
+
+/// Gives each new directory of this process the mode 0700, and each new file 0600. Most of them contain payloads, and libraries
+/// create many of them.
+pub(crate) fn keep_new_files_private() {
+    umask(Mode::RWXG | Mode::RWXO);
+}

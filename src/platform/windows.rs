@@ -59,3 +59,6 @@ pub(crate) fn port_owner_command(port: u16) -> String {
 pub(crate) fn enable_escape_sequences() {
     anstyle_query::windows::enable_ansi_colors();
 }
+
+/// A new file inherits the access rights of its folder.
+pub(crate) fn keep_new_files_private() {}

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A node does not start if its data folder belongs to another node or cluster, or if files are missing. Such a failed
-//! start changes nothing in the folder.
+//! start changes no content in the folder.
 //!
 //! A node without its files has forgotten its votes and the work that it has acknowledged. So the node must not continue
 //! with an empty log or an empty database.
@@ -260,6 +260,7 @@ fn lock_folder(path: &Path) -> Result<File, StartError> {
         TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
         TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
     })?;
+    super::private_files::tighten(path).map_err(folder_error(path))?;
     Ok(lock)
 }
 

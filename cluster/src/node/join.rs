@@ -222,6 +222,21 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
     }
 }
 
+/// Refuses to start a member of a cluster that would accept no other node. The first node of a cluster can have the settings of a
+/// single node, so only its data shows that others have joined.
+pub(crate) fn check_peers(
+    config: &NodeConfig,
+    identity: &NodeIdentity,
+    stored: &Metadata,
+) -> Result<(), StartError> {
+    let has_others = stored.other_members(identity.node).next().is_some()
+        || (identity.joined && stored.nodes.is_empty());
+    match config.options.peer_refusal {
+        Some(remedy) if has_others => Err(StartError::PeersRefused { remedy }),
+        _ => Ok(()),
+    }
+}
+
 /// Checks that the list of initial members contains this node. An empty list is valid, because a single node needs no
 /// list.
 pub(crate) fn check_members(node: u64, members: &BTreeMap<u64, String>) -> Result<(), StartError> {

@@ -28,6 +28,7 @@ pub(crate) mod identity;
 pub mod join;
 mod late_damage;
 pub(crate) mod peer_requests;
+mod private_files;
 pub(crate) mod reachability;
 pub(crate) mod registration;
 pub(crate) mod removal;
@@ -155,6 +156,7 @@ impl Node {
         let (engine, flusher) = startup::open_store(&config, partitions, data_dir.as_mut()).await?;
 
         let stored_metadata = startup::read_stored_metadata(&engine);
+        join::check_peers(&config, &identity, &stored_metadata)?;
         check_addresses(&config, &identity, &stored_metadata).await?;
         if let Some(address_book) = config.options.transport.addresses() {
             address_book.set_configured(config.options.initial_members.clone());

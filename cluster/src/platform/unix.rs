@@ -4,7 +4,7 @@ use std::fs::{self, File, TryLockError};
 pub(crate) use std::fs::{remove_dir_all, remove_file, rename};
 use std::io;
 pub(crate) use std::os::unix::fs::FileExt;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -44,6 +44,16 @@ pub(crate) fn allocate(file: &File, mut from: u64, to: u64) -> io::Result<bool> 
 /// If the path does not exist, or the user lacks the right.
 pub fn open_for_sync(path: &Path) -> io::Result<File> {
     File::open(path)
+}
+
+/// Takes all rights to a file or a folder away from the group and from others. Returns whether they had any.
+pub(crate) fn make_private(path: &Path) -> io::Result<bool> {
+    let mode = fs::metadata(path)?.mode();
+    let was_open = mode & 0o077 != 0;
+    if was_open {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o077))?;
+    }
+    Ok(was_open)
 }
 
 /// Creates a file that disappears when it is closed. Only one call at a time may use `path`.

@@ -87,6 +87,11 @@ pub fn open_for_sync(path: &Path) -> io::Result<File> {
     when_released(path, open)
 }
 
+/// A file has the access rights of its folder, which the operator chooses.
+pub(crate) fn make_private(_: &Path) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// The file keeps its name while it is open, so each one needs its own.
 pub(crate) fn create_temporary(path: &Path) -> io::Result<File> {
     static NEXT: AtomicU64 = AtomicU64::new(0);

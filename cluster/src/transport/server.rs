@@ -56,7 +56,8 @@ pub struct PeerServer {
 
 impl PeerServer {
     /// Starts the server on `listener`. It answers the calls of other nodes and the requests of operators. `authorizer`
-    /// decides which requests an operator may send. `limiter` limits the number of open connections.
+    /// decides which requests an operator may send. `limiter` limits the number of open connections. With a `refusal`,
+    /// which says how to open the port, the server answers no call of a node.
     pub fn start(
         listener: TcpListener,
         security: Arc<dyn PeerSecurity>,
@@ -64,6 +65,7 @@ impl PeerServer {
         admin: Arc<dyn AdminService>,
         authorizer: Arc<dyn AdminAuthorizer>,
         limiter: ConnectionThrottle,
+        refusal: Option<&'static str>,
     ) -> Self {
         let (running, stopping) = watch::channel(());
         let incoming = accept(listener, limiter, CONNECT_TIMEOUT, move |tcp, _| {
@@ -77,7 +79,13 @@ impl PeerServer {
         });
         let accepting = incoming.accepting.clone();
         let peer = PeerGrpcService { service, stopping: stopping.clone() };
-        let mut services = Routes::new(peer_server::PeerServer::new(peer))
+        let admit = move |request| match refusal {
+            Some(remedy) => Err(Status::failed_precondition(format!(
+                "this node accepts no other node: {remedy}"
+            ))),
+            None => Ok(request),
+        };
+        let mut services = Routes::new(peer_server::PeerServer::with_interceptor(peer, admit))
             .add_service(AdminGrpcService::server(admin, authorizer));
         let router = std::mem::take(services.axum_router_mut());
         *services.axum_router_mut() =

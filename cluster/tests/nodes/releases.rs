@@ -136,6 +136,7 @@ impl Machines {
             node.admin(),
             Arc::new(AllowAll),
             throttle,
+            None,
         );
         Member { node, server }
     }

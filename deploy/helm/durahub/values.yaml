@@ -71,6 +71,8 @@ scalePolicy:
 # More settings of the nodes. deploy/durahub.toml explains all settings. Settings that the chart sets itself, such as
 # data_dir, are not allowed here. In this chart, the default of limits.proxy_grace is 30s, the time that Kubernetes gives
 # a stopping worker. Set it to 0s if no gRPC proxy is between the workers and the nodes.
+# The chart installs only after two choices. Set auth.mode: token, jwt, certificate, or none for an open server. And protect
+# the peer port with peerTls or certificates.provider, or else set trust_peer_network to true.
 config:
   task_hubs: [default]
   log_format: json

@@ -13,7 +13,7 @@ use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use clap::Args;
 use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
@@ -29,10 +29,13 @@ use super::connect::{Connection, HubArg, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::output;
 use super::values::{filter_text, parse_duration};
+use crate::auth;
 use crate::telemetry::logs;
 
 /// Number of histories that the command reads and sends at the same time.
 const AT_ONCE: usize = 16;
+
+const SECRET_LENGTH_MIN: usize = 16;
 
 /// Time between two lines about the progress, if the output is no terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,6 +49,10 @@ pub(super) struct ReplayArgs {
     /// Port on 127.0.0.1 to which the new worker connects. 0 selects a free port.
     #[arg(long, value_name = "PORT", default_value_t = 8090)]
     port: u16,
+    /// The command serves only a worker that names this text as its task hub. Set it to configure the worker in advance.
+    /// Default: a random text if the command has a token or a certificate, and otherwise no secret.
+    #[arg(long, value_name = "TEXT", env = "DURAHUB_REPLAY_SECRET", hide_env_values = true, value_parser = parse_secret)]
+    secret: Option<String>,
     /// The command ends if no worker has answered for this time. The remaining histories are then unchecked.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     timeout: Duration,
@@ -78,12 +85,18 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.with_context(|| format!("listen on {address}; choose another --port"))?;
+    // Each user of this machine can reach the port, but the server has shown the payloads only to this caller.
+    let secret = match args.secret {
+        None if args.server.has_credential() => Some(new_secret()?),
+        chosen => chosen,
+    };
     logs::print_error(&format!(
-        "{} histories to check. Connect the new worker to:\nEndpoint=http://{};TaskHub={task_hub};Authentication=None\n",
+        "{} histories to check. Connect the new worker to:\nEndpoint=http://{};TaskHub={};Authentication=None\n",
         instances.len(),
-        listener.local_addr()?
+        listener.local_addr()?,
+        secret.as_ref().unwrap_or(&task_hub)
     ));
-    let (scheduler, _server) = Scheduler::start(listener);
+    let (scheduler, _server) = Scheduler::start(listener, secret);
 
     let mut verdicts =
         vec![Verdict::Unchecked("no worker has answered".to_owned()); instances.len()];
@@ -111,6 +124,20 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
         );
     }
     report(args.server.output, &instances, &verdicts)
+}
+
+fn new_secret() -> anyhow::Result<String> {
+    let (_, digits) = auth::new_token()
+        .map_err(|_| anyhow!("the operating system returned no random numbers for the secret"))?;
+    Ok(digits[..2 * SECRET_LENGTH_MIN].to_owned())
+}
+
+fn parse_secret(text: &str) -> Result<String, String> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    match text.len() >= SECRET_LENGTH_MIN && text.chars().all(is_allowed) {
+        true => Ok(text.to_owned()),
+        false => Err(format!("write at least {SECRET_LENGTH_MIN} characters A-Z a-z 0-9 - _")),
+    }
 }
 
 async fn list(connection: Connection, query: &str) -> Result<Vec<own::Instance>, Failure> {

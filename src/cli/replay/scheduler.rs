@@ -10,6 +10,7 @@ use durahub_proto::{Extensions, own, wire};
 use futures::future::{BoxFuture, Ready, ready};
 use futures::{FutureExt as _, stream};
 use parking_lot::Mutex;
+use ring::digest::{SHA256, digest};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -63,12 +64,14 @@ pub(super) struct Scheduler {
     workers: watch::Sender<Vec<Worker>>,
     /// By instance id, which is also the completion token. The Go SDK returns no token.
     turns: Arc<Mutex<HashMap<String, OpenTurn>>>,
+    /// The task hub that each call must name.
+    secret: Option<Arc<str>>,
 }
 
 impl Scheduler {
     /// Serves workers until the returned task is dropped.
-    pub(super) fn start(listener: TcpListener) -> (Scheduler, JoinSet<()>) {
-        let scheduler = Scheduler::default();
+    pub(super) fn start(listener: TcpListener, secret: Option<String>) -> (Scheduler, JoinSet<()>) {
+        let scheduler = Scheduler { secret: secret.map(Arc::from), ..Default::default() };
         let server = tonic::transport::Server::builder()
             .serve_with_incoming(scheduler.clone(), TcpListenerStream::new(listener));
         (scheduler, JoinSet::from_iter([server.map(drop)]))
@@ -128,11 +131,22 @@ impl Scheduler {
         }
     }
 
+    /// Compares hashes, so that the time of an answer says nothing about the secret.
+    fn admits(&self, headers: &http::HeaderMap) -> bool {
+        let hash = |bytes: &[u8]| digest(&SHA256, bytes);
+        let named = headers.get("taskhub").map_or(&[][..], http::HeaderValue::as_bytes);
+        self.secret.as_ref().is_none_or(|it| hash(it.as_bytes()).as_ref() == hash(named).as_ref())
+    }
+
     async fn route(self, request: http::Request<Body>) -> http::Response<Body> {
         fn grpc<T: prost::Message + 'static, U: prost::Message + Default + 'static>()
         -> Grpc<ProstCodec<T, U>> {
             let grpc = Grpc::new(ProstCodec::default()).max_decoding_message_size(usize::MAX);
             grpc.accept_compressed(tonic::codec::CompressionEncoding::Gzip)
+        }
+        if !self.admits(request.headers()) {
+            let text = "this durahub replay needs its secret; use the TaskHub of the connection string that it has printed";
+            return Status::unauthenticated(text).into_http();
         }
         match request.uri().path().strip_prefix("/TaskHubSidecarService/") {
             Some("Hello") => grpc().unary(Hello, request).await,

@@ -52,6 +52,7 @@ impl Member {
             node.admin(),
             Arc::new(AllowAll),
             ConnectionThrottle::default(),
+            None,
         );
         dispatch.connect(&mut leading);
         node.set_application(dispatch.application_handler());

@@ -184,6 +184,7 @@ impl TcpCluster {
             node.admin(),
             Arc::new(AllowAll),
             ConnectionThrottle::default(),
+            None,
         );
         self.nodes.insert(id, RunningNode { node, machine, server });
         Ok(())

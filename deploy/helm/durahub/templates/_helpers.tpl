@@ -150,7 +150,14 @@ programs, which must not join. */}}
 {{- if $jwt }}{{- $_ := set $auth "jwt" $jwt }}{{- end }}
 {{- if $auth }}{{- $_ := set $own "auth" $auth }}{{- end }}
 {{- with .Values.backupKey }}{{- if .secret }}{{- $_ := set $own "backup" (dict "secret_key_file" (printf "/etc/durahub/backup-key/%s" (.key | default "key.txt"))) }}{{- end }}{{- end }}
-{{- mergeOverwrite (deepCopy .Values.config) $own | toJson -}}
+{{- mergeOverwrite (omit (deepCopy .Values.config) "trust_peer_network") $own | toJson -}}
+{{- end -}}
+
+{{/* config.trust_peer_network as a variable, because a pod of an older version would refuse it in the shared file. */}}
+{{- define "durahub.trustEnv" -}}
+{{- if eq (toString .Values.config.trust_peer_network) "true" }}
+- {name: DURAHUB_TRUST_PEER_NETWORK, value: "true"}
+{{- end }}
 {{- end -}}
 
 {{/* Number of pods that have a configuration file. */}}
@@ -357,4 +364,14 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- if and .Values.tls.clientCA (not .Values.tls.existingSecret) -}}
 {{- fail "tls.clientCA needs tls.existingSecret: set it to a secret that contains ca.crt" -}}
 {{- end -}}
+{{- $variables := list -}}
+{{- range .Values.extraEnv }}{{- $variables = append $variables .name }}{{- end -}}
+{{- $missing := list -}}
+{{- if not (or (get (.Values.config.auth | default dict) "mode") (has "DURAHUB_AUTH_MODE" $variables)) -}}
+{{- $missing = append $missing "config.auth.mode is empty, so each pod could read and change all data: set it to token, jwt or certificate, or to none for an open server" -}}
+{{- end -}}
+{{- if not (or (include "durahub.peerTlsSecret" .) (include "durahub.trustEnv" .) (has "DURAHUB_TRUST_PEER_NETWORK" $variables)) -}}
+{{- $missing = append $missing "the peer port has no protection, so each pod could join the cluster and read all data: set peerTls.existingSecret or certificates.provider, or, if only the nodes and their operators can reach port 8083, config.trust_peer_network=true" -}}
+{{- end -}}
+{{- with $missing }}{{- fail (join ". Also, " .) }}{{- end -}}
 {{- end -}}

@@ -35,7 +35,7 @@ spec:
           image: {{ include "durahub.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [config, check, --without-files, --config, /etc/durahub/config/durahub.toml]
-          {{- with .Values.extraEnv }}
+          {{- with concat (include "durahub.trustEnv" . | fromYamlArray) (.Values.extraEnv | default list) }}
           env: {{- toYaml . | nindent 12 }}
           {{- end }}
           securityContext: {{- include "durahub.containerSecurity" . | nindent 12 }}

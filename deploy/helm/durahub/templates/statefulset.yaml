@@ -110,6 +110,7 @@ spec:
             {{- if not (hasKey (.Values.config.limits | default dict) "proxy_grace") }}
             - {name: DURAHUB_PROXY_GRACE, value: 30s}
             {{- end }}
+            {{- with include "durahub.trustEnv" . }}{{ . | trim | nindent 12 }}{{ end }}
             # With the following variables, `kubectl exec POD -- durahub …` needs no flags.
             - {name: DURAHUB_TASK_HUB, value: {{ first (.Values.config.task_hubs | default (list "default")) | quote }}}
             {{- if include "durahub.tlsSecret" . }}
