@@ -16,6 +16,7 @@ use durahub_proto::wire;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{Cause, HubQueue, LeaseId, WorkKey, WorkKind};
+use crate::dispatch::reporting::stuck_activities::StuckActivities;
 use crate::dispatch::work_item::read_name;
 use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, View, decode_answer, read};
@@ -26,8 +27,10 @@ pub(super) const SLOW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the deadlines of running items up to date, and doubts these items after the loss of a node.
 pub(crate) async fn run_overdue_checks(dispatcher: Arc<Dispatcher>) {
+    let mut stuck = StuckActivities::default();
     loop {
         tokio::time::sleep(SLOW_CHECK_INTERVAL).await;
+        stuck.log_new(&dispatcher);
         // A load balancer needs some time to notice the loss. So later results can be lost too.
         let period = dispatcher.queues.lease_times.overdue + SLOW_CHECK_INTERVAL;
         let is_node_lost = dispatcher.node_lost_at.lock().is_some_and(|it| it.elapsed() <= period);
@@ -92,7 +95,7 @@ fn log_expiry(dispatcher: &Dispatcher, hub: HubId, key: &WorkKey, isolation: Iso
             %hub, %partition, %instance, name = name(),
             "an activity hangs in all workers, so they get no further copy; see docs/workers.md#leases"
         ),
-        Isolation::Suspect | Isolation::Unspecified => tracing::info!(
+        Isolation::Suspect | Isolation::Returned | Isolation::Unspecified => tracing::info!(
             %hub, %partition, %instance,
             "lease expired; the work item will be sent to a worker again"
         ),

@@ -4,13 +4,15 @@
 //! types count.
 
 use bytes::Bytes;
+use durahub_proto::own::WorkKind;
 use durahub_proto::wire::TaskFailureDetails;
 
 use super::limit_options::{list, list_text};
+use super::refusals::refused_kind;
 use crate::engine::repair::{comes_from_step, is_nondeterminism};
 use crate::engine::state::type_name;
 
-/// The entry that stands for [`BUG_TYPES`].
+/// The entry that stands for [`BUG_TYPES`], and for an orchestrator that no worker knows.
 const BUGS: &str = "bugs";
 
 /// The types that nobody throws on purpose. `ValueError`, `Error` and `ArgumentNullException` are missing, because programs do.
@@ -28,8 +30,8 @@ const BUG_TYPES: &[&str] = &[
     "DivideByZeroException", "IndexOutOfRangeException", "InvalidCastException", "JsonException", "JsonReaderException",
     "JsonSerializationException", "KeyNotFoundException", "MissingMethodException", "NullReferenceException",
     "RuntimeBinderException", "SwitchExpressionException", "TypeInitializationException", "TypeLoadException",
-    // The worker has no orchestrator with this name.
-    "OrchestratorNotRegisteredError", "OrchestratorTaskNotFound",
+    // Go
+    "OrchestratorPanic",
 ];
 
 const ENTRIES_MAX: usize = 100;
@@ -46,12 +48,17 @@ impl HoldOn<'_> {
         self.0.is_empty()
     }
 
-    /// Whether an error of this type holds its orchestration. Neither its module nor its case matters.
-    pub(crate) fn lists(self, error_type: &str) -> bool {
-        let is_meant = |entry: &str| type_name(entry).eq_ignore_ascii_case(type_name(error_type));
+    /// Whether this error holds its orchestration. Neither the module nor the case of its type matters.
+    pub(crate) fn lists(self, error: &TaskFailureDetails) -> bool {
+        let own_type = type_name(&error.error_type);
+        let is_meant = |entry: &str| type_name(entry).eq_ignore_ascii_case(own_type);
         let mut entries = self.0.split(',').map(str::trim).filter(|it| !it.is_empty());
         entries.any(|entry| match entry.eq_ignore_ascii_case(BUGS) {
-            true => BUG_TYPES.iter().copied().any(is_meant),
+            true => {
+                BUG_TYPES.iter().copied().any(is_meant)
+                    || refused_kind(&error.error_type, &error.error_message)
+                        == Some(WorkKind::Orchestrator)
+            }
             false => is_meant(entry),
         })
     }
@@ -62,8 +69,7 @@ impl HoldOn<'_> {
         error: &TaskFailureDetails,
         events: impl IntoIterator<Item = &'a Bytes>,
     ) -> bool {
-        is_nondeterminism(error)
-            || (self.lists(&error.error_type) && !comes_from_step(error, events))
+        is_nondeterminism(error) || (self.lists(error) && !comes_from_step(error, events))
     }
 }
 
@@ -94,7 +100,7 @@ mod tests {
     #[test]
     fn only_the_whole_name_of_a_type_counts() {
         let stored = stored("Bugs,shop.missingRate").unwrap();
-        let lists = |error_type| HoldOn(&stored).lists(error_type);
+        let lists = |error_type| HoldOn(&stored).lists(&error(error_type, ""));
         for listed in ["builtins.KeyError", "com.shop.Order$MissingRate", "Shop.Order+MissingRate"]
         {
             assert!(lists(listed), "{listed}");
@@ -102,7 +108,25 @@ mod tests {
         for other in ["ValueError", "MyKeyError", "KeyError.Wrapper", "bugs", ""] {
             assert!(!lists(other), "{other}");
         }
-        assert!(!HoldOn("").lists(""));
+        assert!(!HoldOn("").lists(&error("", "")));
+    }
+
+    #[test]
+    fn bugs_include_a_panic_of_go_and_an_unknown_orchestrator_of_java() {
+        let lists = |error_type, message| HoldOn(BUGS).lists(&error(error_type, message));
+        let state = "java.lang.IllegalStateException";
+        assert!(lists("OrchestratorPanic", "runtime error: index out of range"));
+        assert!(lists(state, "No orchestration factory registered for orchestration type 'order'"));
+        assert!(lists("OrchestratorNotRegisteredError", "Orchestrator 'order' does not exist."));
+        assert!(!lists(state, "the order is closed"));
+    }
+
+    fn error(error_type: &str, message: &str) -> TaskFailureDetails {
+        TaskFailureDetails {
+            error_type: error_type.to_owned(),
+            error_message: message.to_owned(),
+            ..Default::default()
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod idle_entities;
 pub(crate) mod limit_options;
 pub(crate) mod message_sizes;
 pub(crate) mod past_inputs;
+pub(crate) mod refusals;
 pub(crate) mod retention;
 pub(crate) mod retries;
 

@@ -86,9 +86,9 @@ table! {
     LEASES = "durahub_leases", Gauge, ["hub", "kind"],
         "Work items that workers are processing for partitions that this node leads.";
     OVERDUE_ACTIVITIES = "durahub_overdue_activities", Gauge, ["hub"],
-        "Activities without a result after three times the longest recent attempt of their name, and limits.overdue_after.";
+        "Activities without a result after three times the longest recent attempt of their name, and limits.overdue_after. For a name without such an attempt: after ten minutes, or its lease or timeout.";
     HARMFUL_ITEMS = "durahub_harmful_items", Gauge, ["hub", "name", "reason"],
-        "Work items that end their worker, or that hang in all workers, in partitions that this node leads.";
+        "Work items that end their worker, that hang in all workers, or that all workers have given back, in partitions that this node leads.";
     SILENT_WORKERS = "durahub_silent_workers", Gauge, ["hub"],
         "Workers at the gateway of this node that let work expire and answer nothing.";
     ACTIVITY_TIMEOUTS = "durahub_activity_timeouts_total", Counter, ["hub"],
@@ -112,7 +112,7 @@ table! {
     SCHEDULE_RUNS_OMITTED = "durahub_schedule_runs_omitted_total", Counter, ["hub", "reason"],
         "Planned runs of schedules that did not start, in partitions that this node leads. The reason is skipped or missed.";
     SCHEDULES_WITH_GAPS = "durahub_schedules_with_gaps", Gauge, ["hub"],
-        "Schedules that have a banner because of skipped or missed runs, in partitions that this node leads.";
+        "Schedules that have a banner because of skipped, missed or long delayed runs, in partitions that this node leads.";
     ENTITIES_EXPIRED = "durahub_entities_expired_total", Counter, ["hub"],
         "Idle entities that retention has deleted in partitions that this node leads.";
     KEYS_EVICTED = "durahub_idempotency_keys_evicted_total", Counter, ["hub", "kind"],

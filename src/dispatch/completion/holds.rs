@@ -1,6 +1,7 @@
 //! Holds an orchestration whose worker has met a bug, or has stopped during the replay of the history (R4.27).
 
 use durahub_proto::wire;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
 use super::CompletionHandler;
 use crate::engine::command::{HoldTurn, TurnId};
@@ -85,6 +86,15 @@ impl CompletionHandler {
         }
     }
 
+    /// Reads a task hub as the cluster has it now. A hold that an operator has just turned on must also count on a node whose
+    /// copy lags, because a failure is final. Without a quorum for the metadata, the copy is all that there is.
+    pub(super) async fn current_hub_record(&self, hub: HubId) -> Option<HubRecord> {
+        let name = self.dispatcher.metrics.hub_name(hub);
+        let current =
+            self.dispatcher.limiter.metadata()?.read(|rows| read::hub(&EngineView(rows), &name));
+        current.await.unwrap_or_else(|_| self.hub_record(hub))
+    }
+
     /// Reads a task hub from this node's copy of the metadata.
     pub(super) fn hub_record(&self, hub: HubId) -> Option<HubRecord> {
         let name = self.dispatcher.metrics.hub_name(hub);
@@ -93,6 +103,13 @@ impl CompletionHandler {
             .metadata()?
             .try_read_stale(|rows| read::hub(&EngineView(rows), &name))?
     }
+}
+
+pub(super) fn has_failure(actions: &[wire::OrchestratorAction]) -> bool {
+    actions.iter().any(|action| match &action.orchestrator_action_type {
+        Some(Action::CompleteOrchestration(end)) => end.failure_details.is_some(),
+        _ => false,
+    })
 }
 
 fn shorten(text: &str) -> String {

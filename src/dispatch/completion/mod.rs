@@ -14,6 +14,7 @@ mod bad_results;
 mod broken_history;
 mod holds;
 mod large_results;
+mod refusals;
 mod speculation;
 
 use std::sync::Arc;
@@ -184,9 +185,15 @@ impl CompletionHandler {
                 Box::new(whole)
             }
         };
+        if refusals::is_refused_turn(&response) && self.passes_on(&guard)? {
+            return Ok(());
+        }
         let (mut keeps_activities, mut kept_generations) = (false, None);
         if ends_generation(&response.actions) {
-            let record = self.hub_record(hub);
+            let record = match holds::has_failure(&response.actions) {
+                true => Box::pin(self.current_hub_record(hub)).await,
+                false => self.hub_record(hub),
+            };
             if let Some(hold) = self.check_last_turn(record.as_ref(), &turn, &mut response.actions)
             {
                 return self.commit(guard, hold).await;
@@ -249,6 +256,9 @@ impl CompletionHandler {
         let Some(target) = target.await? else { return Ok(()) };
         let LeasedWork::Activity(activity) = &target.work else { return Ok(()) };
         let guard = self.claim_lease(&target).await?;
+        if refusals::is_refused_activity(&response) && self.passes_on(&guard)? {
+            return Ok(());
+        }
         let retry_for = match &response.failure_details {
             Some(failure) => Box::pin(self.dispatcher.retry_for(hub, &target.key, failure)).await,
             None => None,
@@ -312,6 +322,9 @@ impl CompletionHandler {
                 .await?;
         }
         let guard = self.claim_lease(&target).await?;
+        if refusals::is_refused_batch(&result) && self.passes_on(&guard)? {
+            return Ok(());
+        }
         if let Err(reason) = policy.limits.limit_batch(&mut result, self.dispatcher.item_bytes) {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
@@ -586,7 +599,6 @@ impl CompletionHandler {
     ) -> impl Future<Output = Result<(), CompletionError>> {
         let CompletionTarget { hub, key, .. } = guard.target;
         self.task_queue_tag.check_completion(*hub, &command);
-        self.unknown_names.check(*hub, key, &command);
         let arrived = self.dispatcher.clock.now();
         let partition = self.of(*hub, key.instance());
         let next_turn = match &mut command {

@@ -68,6 +68,7 @@ impl Dispatcher {
                 meter.skipped_runs.increment(skipped);
                 meter.missed_runs.increment(missed);
             }
+            Effect::RunsWait { at } => self.metrics.gaps.add(at),
             Effect::LongGapBegan { at } => {
                 tracing::warn!(
                     hub = %self.metrics.hub_name(at.hub),

@@ -149,12 +149,22 @@ impl Dispatcher {
                 load.longest_retry = load.longest_retry.max(now.saturating_sub(since));
             }
         }
-        self.metrics.gaps.expire(&self.partitions, &self.terms, now);
+        self.check_schedules();
         for (hub, count) in self.metrics.gaps.counts() {
             self.queues.with_hub(hub, |_| ());
             loads.entry(hub).or_default().schedules_with_gaps = count;
         }
         self.metrics.update_gauges(&Vec::from_iter(loads), now);
+    }
+
+    fn check_schedules(&self) {
+        for at in self.metrics.gaps.check(&self.partitions, &self.terms, self.clock.now()) {
+            tracing::warn!(
+                hub = %self.metrics.hub_name(at.hub),
+                schedule = at.instance,
+                "the runs of a schedule wait, because the previous one does not end; see docs/alerts.md#durahubschedulelosesruns"
+            );
+        }
     }
 
     /// Records the numbers of waiting and leased work items at a fixed interval, for the dashboard. Also frees
@@ -164,7 +174,7 @@ impl Dispatcher {
             tokio::time::sleep(LOAD_INTERVAL).await;
             self.histories.remove_unused();
             self.metrics.names.lock().expire(self.clock.now());
-            self.metrics.gaps.expire(&self.partitions, &self.terms, self.clock.now());
+            self.check_schedules();
             for (hub, load) in self.queues.loads().iter().filter(|(_, load)| load.has_any()) {
                 self.metrics.for_hub(*hub).recent.lock().record_load(self.clock.now(), load);
             }

@@ -219,6 +219,9 @@ impl HubQueue {
                 lease.item.pause(self.now.uptime + time, ALL_STREAMS);
             }
             NextDelivery::ToEachWorker => {
+                if key.kind() == WorkKind::Activity {
+                    self.count_return(&mut lease);
+                }
                 let had_all_workers = self.streams.mark_tried(key.kind(), &mut lease);
                 self.pause_returned_item(&mut lease, had_all_workers);
             }

@@ -109,7 +109,7 @@ impl HubQueue {
     pub(crate) fn isolation(&self, key: &WorkKey) -> Isolation {
         let Some(item) = self.item(key) else { return Isolation::Unspecified };
         match self.leases.get(key) {
-            None if self.streams.has_too_many_copies(&item.ready_key) => Isolation::TooManyCopies,
+            None if let Some(exclusion) = self.streams.exclusion(&item.ready_key) => exclusion,
             Some(lease) if lease.trial == Trial::Passed => Isolation::Unspecified,
             _ if item.losses().failed_trials > 0 => Isolation::Culprit,
             _ if item.is_suspect() => Isolation::Suspect,
@@ -125,16 +125,16 @@ impl HubQueue {
     /// Returns the names of the activities and entities that have run recently, or that run or hang now.
     pub(crate) fn recent_names(&self) -> BTreeSet<&String> {
         let hanging =
-            self.streams.hanging_activities(&self.waiting).into_iter().map(|(key, _)| key);
+            self.streams.excluded_activities(&self.waiting).into_iter().map(|(key, _)| key);
         let open = self.leases.running().map(|(key, _)| key).chain(hanging);
         let names = open.filter_map(|key| Some(&self.item(key)?.ready_key.class.name));
         names.chain(self.rules.run_times.names()).collect()
     }
 
-    /// Returns the culprits, and the activities that hang in all workers, by name.
+    /// Returns the culprits, and the activities that hang in all workers or that all have given back, by name.
     pub(crate) fn harmful_items(&self) -> Vec<HarmfulItems> {
         let culprits = self.suspects.keys().filter(|key| self.isolation(key) == Isolation::Culprit);
-        let hanging = self.streams.hanging_activities(&self.waiting);
+        let hanging = self.streams.excluded_activities(&self.waiting);
         let mut by_name = BTreeMap::new();
         for (key, count) in culprits.map(|key| (key, 1)).chain(hanging) {
             let Some(item) = self.item(key) else { continue };
@@ -161,7 +161,9 @@ impl HubQueue {
             }
             let name = lease.item.name();
             let age = self.now.uptime.since(lease.sent());
-            if self.rules.overdue_age(key.kind(), name).is_none_or(|overdue| age < overdue) {
+            // The first run of a name can hang too.
+            let overdue = self.rules.overdue_age(key.kind(), name);
+            if age < overdue.unwrap_or_else(|| self.rules.allowed_time(key.kind(), name)) {
                 continue;
             }
             let group = groups.entry(name).or_insert_with(|| OverdueActivities {
@@ -183,8 +185,9 @@ impl HubQueue {
     pub(crate) fn unclaimed(&self, limit: usize) -> Vec<UnclaimedGroup> {
         // Worker streams with the same filter accept the same items, so each filter is checked once.
         let mut streams: Vec<&StreamState> = self.streams.all().collect();
-        streams.sort_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.format));
-        streams.dedup_by_key(|stream| (Arc::as_ptr(&stream.filter), stream.format));
+        let profile = |it: &StreamState| (Arc::as_ptr(&it.filter), it.format, it.refusals_digest());
+        streams.sort_by_key(|stream| profile(stream));
+        streams.dedup_by_key(|stream| profile(stream));
         let mut unclaimed = Vec::new();
         for kind in WorkKind::ALL {
             let has_worker =

@@ -21,8 +21,8 @@
 //! | [`SingleOperations`] | the entities that get one operation per batch |
 //! | [`UnfinishedCompletions`] | the parts of completions whose last part has not arrived |
 //!
-//! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`delivery_end`], [`run_checks`]
-//! for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] for a new leader.
+//! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`delivery_end`], [`returns`],
+//! [`run_checks`] for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] for a new leader.
 //! `docs/internals/dispatch.md` has the diagram.
 
 mod assign;
@@ -35,6 +35,7 @@ mod inspect;
 mod invariants;
 mod lease_transfer;
 mod leases;
+mod returns;
 mod run_checks;
 mod sessions;
 mod single_operations;
@@ -60,7 +61,7 @@ pub(crate) use self::streams::{
 pub(crate) use self::suspects::{FEW_SUSPECTS, SOON};
 pub(crate) use self::time::{ClockReading, Uptime, WallTime};
 pub use self::waiting::WorkKind;
-pub(crate) use self::waiting::{COPIES_MAX, LimitQueueKey, WorkKey};
+pub(crate) use self::waiting::{COPIES_MAX, LimitQueueKey, RETURNS_MAX, WorkKey};
 
 use self::attempts::TimedOutRuns;
 use self::completion_parts::UnfinishedCompletions;
@@ -251,6 +252,10 @@ impl HubQueue {
     /// How many items of a kind wait for a worker, and how many are leased.
     pub(crate) fn counts(&self, kind: WorkKind) -> (usize, usize) {
         (self.waiting.ready(kind).len(), self.leases.count(kind))
+    }
+
+    pub(crate) fn has_ready_activities(&self) -> bool {
+        self.waiting.ready(WorkKind::Activity).len() > 0
     }
 
     /// Whether the queue contains no items and no worker streams.

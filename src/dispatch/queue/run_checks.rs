@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use durahub_proto::peer::Isolation;
+
 use super::leases::{ResultState, WorkerState};
 use super::streams::Start;
 use super::{Cause, HubQueue, LeaseId, StreamId, WorkKey, WorkKind};
@@ -27,7 +29,7 @@ impl HubQueue {
         if !self.suspects.is_empty() {
             return true;
         }
-        let has_hanging_copies = || !self.streams.hanging_activities(&self.waiting).is_empty();
+        let has_hanging_copies = || self.hanging_activities().next().is_some();
         self.rules.has_timeouts()
             && (self.leases.count(WorkKind::Activity) > 0 || has_hanging_copies())
     }
@@ -97,10 +99,15 @@ impl HubQueue {
         }
     }
 
+    /// The oldest activity of each group that hangs in all workers.
+    fn hanging_activities(&self) -> impl Iterator<Item = &WorkKey> {
+        let excluded = self.streams.excluded_activities(&self.waiting).into_iter();
+        excluded.map(|(key, _)| key).filter(|key| self.isolation(key) == Isolation::TooManyCopies)
+    }
+
     /// Returns an activity that has timed out without a lease. Its name got the timeout when its copies were already hanging.
     fn time_out_hanging_activity(&mut self) -> Option<(WorkKey, LeaseId, Duration)> {
-        let hanging = self.streams.hanging_activities(&self.waiting);
-        let (key, timeout) = hanging.into_iter().find_map(|(key, _)| {
+        let (key, timeout) = self.hanging_activities().find_map(|key| {
             let item = self.waiting.get(key)?;
             let timeout = self.rules.timeout(key.kind(), item.name())?;
             (self.now.uptime >= item.earlier().last_copy_sent + timeout)

@@ -176,8 +176,11 @@ impl HubMeter {
         // The empty group creates a series, so that a query finds the metric before the first incident.
         let empty = HarmfulItems { name: OTHER_NAMES.to_owned(), ..Default::default() };
         for group in [&empty].into_iter().chain(groups) {
-            let reason =
-                if group.isolation() == Isolation::TooManyCopies { "hangs" } else { "ends_worker" };
+            let reason = match group.isolation() {
+                Isolation::TooManyCopies => "hangs",
+                Isolation::Returned => "given_back",
+                _ => "ends_worker",
+            };
             let mut labels = (excerpt(&group.name).to_owned(), reason);
             if gauges.len() > HARMFUL_NAMES && !gauges.contains_key(&labels) {
                 labels.0 = OTHER_NAMES.to_owned();

@@ -1,24 +1,19 @@
-//! Records and logs that a worker has refused a work item because the worker does not know the item's name.
+//! Records and logs that a work item has failed because no connected worker knows its name (R4.31).
 //!
-//! The usual cause is that two applications share a task hub. The server must treat the failure like any other (R4.31),
-//! so the log and the dashboard are the only hints for the operator.
+//! The usual causes are a misspelt name, and a worker that is not running.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use durahub_proto::peer::{RefusedName, WorkerSdk};
-use durahub_proto::wire;
-use durahub_proto::wire::operation_result::ResultType;
-use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use parking_lot::Mutex;
 
 use super::hub_metrics::HubMetrics;
 use crate::clock::Clock;
 use crate::dispatch::queue::WorkKey;
-use crate::dispatch::sdk_habits::filter_advice;
 use crate::dispatch::work_item::read_name;
 use crate::dispatch::work_queues::WorkQueues;
-use crate::engine::{Command, HubId};
+use crate::engine::HubId;
 use crate::partition::Partitions;
 
 /// Minimum time between two warnings for one task hub, in nanoseconds.
@@ -29,23 +24,6 @@ const KEPT_TIME: i64 = 24 * 60 * WARNING_INTERVAL;
 
 /// Number of pairs of worker and name that the node keeps for each task hub.
 const KEPT_NAMES: usize = 100;
-
-/// Beginnings of the messages that have no error type of their own.
-const MESSAGES: [&str; 4] = [
-    // Go
-    "orchestrator named '",
-    // Java
-    "No activity task named '",
-    "No orchestration factory registered",
-    // Java 1.5 throws a NullPointerException.
-    "Cannot invoke \"com.microsoft.durabletask.TaskOrchestrationFactory.create()\"",
-];
-
-/// Whether an SDK reports an unknown name with this error.
-pub(crate) fn is_refusal(error_type: &str, message: &str) -> bool {
-    ["NotRegistered", "TaskNotFound"].iter().any(|part| error_type.contains(part))
-        || MESSAGES.iter().any(|start| message.starts_with(start))
-}
 
 /// The recent refusals, by task hub.
 pub(crate) struct UnknownNames {
@@ -65,27 +43,12 @@ pub(crate) struct HubRefusals {
 }
 
 impl UnknownNames {
-    /// Records a refusal if a work item failed because the worker has not registered its name.
-    pub(crate) fn check(&self, hub: HubId, key: &WorkKey, completion: &Command) {
-        let Some(failure) =
-            failure_of(completion).filter(|it| is_refusal(&it.error_type, &it.error_message))
-        else {
-            return;
-        };
-        // An orchestration can fail with the error of its activity or entity. The worker knows that orchestration.
-        let is_of_step =
-            ["Activity", "Entity"].iter().any(|kind| failure.error_type.contains(kind));
-        if !(is_of_step && matches!(key, WorkKey::Turn { .. })) {
-            self.record(hub, key);
-        }
-    }
-
     /// Returns the recent refusals in a task hub, newest first.
     pub(crate) fn list(&self, hub: HubId) -> Vec<RefusedName> {
         self.by_hub.lock().get(&hub).map_or_else(Vec::new, |refusals| refusals.names.clone())
     }
 
-    fn record(&self, hub: HubId, key: &WorkKey) {
+    pub(crate) fn record(&self, hub: HubId, key: &WorkKey) {
         let Some(name) = read_name(&self.partitions, hub, key) else { return };
         let worker = self.queues.with_hub(hub, |queue| {
             let stream = queue.item_status(key)?.leased_to?;
@@ -127,24 +90,7 @@ impl UnknownNames {
             instance,
             worker,
             name,
-            "a worker failed a work item because it does not know the name; give each application its own task hub, or \
-             {}", filter_advice(sdk)
+            "a work item has failed because no connected worker knows its name; check its spelling, and start its worker"
         );
-    }
-}
-
-/// Returns the failure of a turn, of an activity, or of the first operation of an entity batch.
-fn failure_of(completion: &Command) -> Option<&wire::TaskFailureDetails> {
-    match completion {
-        Command::CompleteActivity(activity) => activity.failure.as_ref(),
-        Command::CompleteTurn(turn) => match &turn.actions.last()?.orchestrator_action_type {
-            Some(Action::CompleteOrchestration(end)) => end.failure_details.as_ref(),
-            _ => None,
-        },
-        Command::CompleteBatch(batch) => match &batch.results.first()?.result_type {
-            Some(ResultType::Failure(failed)) => failed.failure_details.as_ref(),
-            _ => None,
-        },
-        _ => None,
     }
 }

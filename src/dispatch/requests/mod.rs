@@ -4,6 +4,7 @@
 //! - [`kept_results`]: the results of workers that wait for a leader;
 //! - [`backlog`]: the number of open work items, for autoscalers;
 //! - [`name_reports`]: the figures of each name;
+//! - [`resend`]: a further delivery for activities that workers have given back;
 //! - [`worker_reports`]: connected workers and the state of work items, for operators.
 
 mod backlog;
@@ -11,5 +12,6 @@ pub(crate) mod client;
 pub(crate) mod kept_results;
 mod name_reports;
 mod request;
+mod resend;
 pub(crate) mod service;
 pub(crate) mod worker_reports;

@@ -57,6 +57,7 @@ impl LeaderRequest {
             | About::StoppingNode(_)
             | About::ItemsOf(_)
             | About::NamesOf(_)
+            | About::ResendReturned(_)
             | About::WorkersOf(_) => {
                 return None;
             }

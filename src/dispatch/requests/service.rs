@@ -62,6 +62,9 @@ impl LeaderService {
             About::WorkersOf(request) => {
                 return Ok(Outcome::WorkerReport(self.worker_report(hub, request)));
             }
+            About::ResendReturned(name) => {
+                return Ok(Outcome::Resent(self.resend_returned(hub, &name)));
+            }
             About::NamesOf(request) => {
                 return Ok(Outcome::NameReport(self.name_report(hub, &request)));
             }

@@ -122,7 +122,7 @@ impl WorkerStreams {
             Ok(stated @ 1..) => stated,
             _ => DEFAULT_CAPACITY,
         };
-        let has_entities = !habits.drops_entities || request.max_concurrent_entity_work_items > 0;
+        let has_entities = takes_entities(&request, habits);
         let accepts = |kind: WorkKind| kind != WorkKind::Entity || has_entities;
         let capacity = match habits.runs_one_item {
             // A second item could be stuck behind a slow activity while other workers are idle.
@@ -193,6 +193,10 @@ fn stream_traits(
     }
 }
 
+fn takes_entities(request: &wire::GetWorkItemsRequest, habits: SdkHabits) -> bool {
+    !habits.drops_entities || request.max_concurrent_entity_work_items > 0
+}
+
 /// Converts the request of a worker to the properties of its stream. These properties do not contain any credit yet.
 pub(crate) fn stream_offer(
     request: wire::GetWorkItemsRequest,
@@ -206,6 +210,7 @@ pub(crate) fn stream_offer(
         prefers_whole_turns: SdkHabits::of(traits.sdk).prefers_whole_turns,
         receive_bytes: usize::try_from(request.max_receive_bytes).unwrap_or(usize::MAX),
         has_orchestration_tags: request.wants_orchestration_tags,
+        takes_no_entities: !takes_entities(&request, SdkHabits::of(traits.sdk)),
     };
     let mut filter =
         WorkItemFilter::new(request.work_item_filters).with_known_names(request.known_names);

@@ -191,6 +191,13 @@ groups:
         annotations:
           summary: "{{ $value }} activities with the name {{ $labels.name }} hang in all workers of the task hub {{ $labels.hub }}."
           runbook: "docs/alerts.md#durahubactivityhangs"
+      - alert: DurahubActivityGivenBack
+        expr: sum by (namespace, job, hub, name) (durahub_harmful_items{reason="given_back"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "All workers of the task hub {{ $labels.hub }} have given back {{ $value }} activities with the name {{ $labels.name }}."
+          runbook: "docs/alerts.md#durahubactivitygivenback"
       - alert: DurahubActivitiesTimeOut
         expr: sum by (namespace, job, hub) (increase(durahub_activity_timeouts_total[15m])) > 2
         labels: {severity: warning}
@@ -256,7 +263,7 @@ groups:
         expr: max by (namespace, job, hub) (max_over_time(durahub_schedules_with_gaps[5m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A schedule of the task hub {{ $labels.hub }} has skipped or missed runs."
+          summary: "A schedule of the task hub {{ $labels.hub }} has skipped or missed runs, or its queue stands still."
           runbook: "docs/alerts.md#durahubschedulelosesruns"
       - alert: DurahubTimersLate
         expr: histogram_quantile(0.99, sum by (namespace, job, le) (rate(durahub_timer_lag_seconds_bucket[5m]))) > 5

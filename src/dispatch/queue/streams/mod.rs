@@ -1,6 +1,6 @@
 //! The worker streams of a task hub.
 //!
-//! - [`filter`], [`stated_names`], [`selection`]: which items a worker accepts, and which worker gets an item;
+//! - [`filter`], [`stated_names`], [`refused_names`], [`selection`]: which items a worker accepts, and which worker gets an item;
 //! - [`credit`], [`trials`]: how many items and how many suspects this leader may send;
 //! - [`worker`], [`answers`]: what a worker has begun;
 //! - [`ended`], [`held_items`]: workers that outlive their stream.
@@ -10,13 +10,17 @@ mod credit;
 mod ended;
 mod filter;
 mod held_items;
+mod refused_names;
 mod selection;
 mod stated_names;
 mod trials;
 mod worker;
 
 use std::collections::BTreeMap;
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
+
+use foldhash::quality::FixedState;
 
 pub(crate) use self::credit::{CreditChange, CreditNotice};
 pub(crate) use self::ended::{StreamEnd, Takeover};
@@ -29,6 +33,7 @@ pub(super) use self::worker::{Run, Start, Worker};
 use self::credit::{Credit, CreditTable};
 use self::ended::EndedStream;
 use self::held_items::LIST_LIFETIME;
+use self::refused_names::RefusedNames;
 use self::stated_names::StatedNames;
 use self::trials::StreamTrials;
 use self::worker::ForgottenRuns;
@@ -39,6 +44,8 @@ use crate::dispatch::sdk_habits::{SdkHabits, WorkerSdk};
 
 /// Id of a worker stream. Unique until the node starts again.
 pub(crate) type StreamId = u64;
+/// The hash of a worker's name, or else the id of its stream.
+pub(crate) type WorkerIdentity = u64;
 /// Stands for a worker stream that is gone. Ids of real streams begin at 1.
 pub(super) const NO_STREAM: StreamId = 0;
 
@@ -77,6 +84,8 @@ pub(crate) struct ItemFormat {
     pub(crate) receive_bytes: usize,
     /// Whether an activity comes with the tags of its orchestration (R10.4).
     pub(crate) has_orchestration_tags: bool,
+    /// Whether the worker has no capacity for entities.
+    pub(crate) takes_no_entities: bool,
 }
 
 /// Where the stream of a Java worker comes from (R1.43).
@@ -96,12 +105,15 @@ pub(crate) struct StreamOrigin {
 /// An open stream.
 pub(crate) struct StreamState {
     pub(super) id: StreamId,
+    /// Stays the same if a worker with a name opens a new stream.
+    pub(super) identity: WorkerIdentity,
     pub(crate) sdk: WorkerSdk,
     pub(super) worker: Worker,
     /// Streams with equal filters share one copy.
     pub(super) filter: Arc<WorkItemFilter>,
     pub(super) format: ItemFormat,
     pub(super) held: HeldItems,
+    refused: RefusedNames,
     is_remote: bool,
     origin: Option<StreamOrigin>,
     /// Since when the worker may no longer read this stream.
@@ -168,6 +180,10 @@ impl StreamTable {
         let stream = StreamState {
             id,
             sdk: offer.sdk,
+            identity: match offer.worker.is_empty() {
+                true => id,
+                false => FixedState::default().hash_one(&offer.worker),
+            },
             worker: Worker::new(
                 offer.worker,
                 offer.held.stream_number,
@@ -177,6 +193,7 @@ impl StreamTable {
             filter: equal.map_or_else(|| Arc::new(offer.filter), |stream| stream.filter.clone()),
             format: offer.format,
             held: offer.held,
+            refused: RefusedNames::default(),
             is_remote: offer.is_remote,
             origin: offer.origin,
             unread_since: None,

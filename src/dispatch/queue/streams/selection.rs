@@ -7,6 +7,7 @@
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
+use durahub_proto::peer::Isolation;
 use foldhash::quality::FixedState;
 
 use super::{StreamId, StreamState, StreamTable};
@@ -15,18 +16,26 @@ use crate::dispatch::queue::suspects::Suspicion;
 use crate::dispatch::queue::waiting::{QueuedItem, ReadyKey, WaitingItems};
 use crate::dispatch::queue::{WorkKey, WorkKind};
 
+impl StreamState {
+    /// Whether the filter and the capabilities of a worker allow an item.
+    pub(super) fn fits(&self, kind: WorkKind, item: &ReadyKey) -> bool {
+        (self.format.streams_history || !item.needs_history_streaming)
+            && self.format.receive_bytes >= item.needed_bytes
+            && self.filter.accepts(kind, &item.class)
+            && item.needed_orchestrator.as_ref().is_none_or(|it| self.filter.has_orchestrator(it))
+    }
+}
+
 impl StreamTable {
-    /// Whether a worker's names and capabilities match an item.
+    /// Whether a worker's names and capabilities match an item. One that does not know the name gets the item only to fail it.
     pub(crate) fn handles(&self, stream: &StreamState, kind: WorkKind, item: &ReadyKey) -> bool {
-        if stream.filter.lacks(kind, &item.class)
-            && self.stated_names.may_have_worker(kind, &item.class)
-        {
-            return false;
-        }
-        (stream.format.streams_history || !item.needs_history_streaming)
-            && stream.format.receive_bytes >= item.needed_bytes
-            && stream.filter.accepts(kind, &item.class)
-            && item.needed_orchestrator.as_ref().is_none_or(|it| stream.filter.has_orchestrator(it))
+        let is_left_to_others = match stream.filter.lacks(kind, &item.class) {
+            true => {
+                self.stated_names.may_have_worker(kind, &item.class) || self.may_know(kind, item)
+            }
+            false => stream.refused.contains(kind, &item.class) && self.may_know(kind, item),
+        };
+        !is_left_to_others && stream.fits(kind, item)
     }
 
     /// Whether an item may go to a stream as soon as the stream has credit.
@@ -52,7 +61,7 @@ impl StreamTable {
     fn accepts(&self, stream: &StreamState, kind: WorkKind, item: &ReadyKey) -> bool {
         let is_paused = stream.id <= item.paused_up_to && item.reserved_for != Some(stream.id);
         let is_withheld = is_paused
-            || item.excluded_streams.contains(&stream.id)
+            || item.excludes(stream.id, stream.identity)
             || (item.may_be_listed && self.waits_for_lists(stream));
         !is_withheld && self.handles(stream, kind, item)
     }
@@ -95,10 +104,13 @@ impl StreamTable {
         let named = waiting.ready(kind).named_streams();
         let mut profiles_without_item = Vec::new();
         for stream in self.with_credit(kind) {
-            let is_unlike_others = stream.worker.is_silent() || named.contains(&stream.id);
+            let is_unlike_others = stream.worker.is_silent()
+                || named.contains(&stream.id)
+                || named.contains(&stream.identity);
             let profile = (
                 Arc::as_ptr(&stream.filter),
                 stream.format,
+                stream.refusals_digest(),
                 // The newest pause that had begun before the stream opened.
                 pauses.range(..stream.id).next_back(),
                 self.waits_for_lists(stream),
@@ -183,23 +195,29 @@ impl StreamTable {
         handling.map(|it| it.id).filter(|id| !item.earlier().tried.contains(id)).collect()
     }
 
-    /// Whether workers accept an activity, but each of them has the maximum number of unanswered copies.
-    pub(crate) fn has_too_many_copies(&self, item: &ReadyKey) -> bool {
-        if item.excluded_streams.is_empty() {
-            return false;
+    /// Says why no worker gets an activity any more, although workers accept it.
+    pub(crate) fn exclusion(&self, item: &ReadyKey) -> Option<Isolation> {
+        if item.excluded_streams.is_empty() && item.returned_by.is_empty() {
+            return None;
         }
-        let mut handling =
-            self.all().filter(|it| self.handles(it, WorkKind::Activity, item)).peekable();
-        handling.peek().is_some() && handling.all(|it| item.excluded_streams.contains(&it.id))
+        let handling = || self.all().filter(|it| self.handles(it, WorkKind::Activity, item));
+        handling().next()?;
+        if !handling().all(|it| item.excludes(it.id, it.identity)) {
+            return None;
+        }
+        Some(match handling().any(|it| item.excluded_streams.contains(&it.id)) {
+            true => Isolation::TooManyCopies,
+            false => Isolation::Returned,
+        })
     }
 
-    /// Returns the oldest activity and the size of each group that [has too many copies](StreamTable::has_too_many_copies).
-    pub(crate) fn hanging_activities<'a>(
+    /// Returns the oldest activity and the size of each group with an [exclusion](StreamTable::exclusion).
+    pub(crate) fn excluded_activities<'a>(
         &self,
         waiting: &'a WaitingItems,
     ) -> Vec<(&'a WorkKey, usize)> {
         let groups =
-            waiting.ready(WorkKind::Activity).groups(|item| self.has_too_many_copies(item));
+            waiting.ready(WorkKind::Activity).groups(|item| self.exclusion(item).is_some());
         groups.map(|group| (group.oldest, group.len)).collect()
     }
 }

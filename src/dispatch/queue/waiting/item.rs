@@ -3,12 +3,15 @@
 use std::sync::{Arc, LazyLock};
 
 use super::{Age, ReadyKey};
+use crate::dispatch::queue::streams::WorkerIdentity;
 use crate::dispatch::queue::suspects::{Losses, Suspicion};
 use crate::dispatch::queue::{LeaseId, StreamId, Uptime, WallTime};
 use crate::engine::command::TurnId;
 
 /// A worker gets at most this many unanswered copies of one activity, because each may block a thread.
 pub(crate) const COPIES_MAX: usize = 3;
+/// A worker can give one activity back this often. Each time, the activity may have had its effect.
+pub(crate) const RETURNS_MAX: usize = 3;
 /// A pause up to this id also applies to the streams that open during it.
 pub(crate) const ALL_STREAMS: StreamId = StreamId::MAX;
 
@@ -107,6 +110,8 @@ pub(crate) struct EarlierDeliveries {
     /// One entry for each copy of an activity that an open stream has not answered. The list is sorted.
     pub(crate) copies: Vec<StreamId>,
     pub(crate) last_copy_sent: Uptime,
+    /// One entry for each time that a connected worker has given an activity back. The list is sorted.
+    pub(crate) returns: Vec<WorkerIdentity>,
     pub(crate) losses: Losses,
     /// Whether the last lease has ended with a worker that another item may have crashed.
     pub(crate) is_excused: bool,
@@ -194,10 +199,12 @@ impl QueuedItem {
     /// Lets the earlier deliveries decide which workers may get the item.
     pub(super) fn update_ready_key(&mut self) {
         let Some(earlier) = &self.earlier else { return };
-        let full =
-            earlier.copies.chunk_by(StreamId::eq).filter(|copies| copies.len() >= COPIES_MAX);
+        let frequent = |ids: &[u64], count: usize| {
+            ids.chunk_by(u64::eq).filter(|it| it.len() >= count).map(|it| it[0]).collect()
+        };
         let key = Arc::make_mut(&mut self.ready_key);
-        key.excluded_streams = full.map(|copies| copies[0]).collect();
+        key.excluded_streams = frequent(&earlier.copies, COPIES_MAX);
+        key.returned_by = frequent(&earlier.returns, RETURNS_MAX);
         key.suspicion = earlier.losses.suspicion;
         key.paused_up_to = earlier.pause.map_or(0, |pause| pause.newest_stream);
         key.reserved_for = earlier.pause.and_then(|pause| pause.except);

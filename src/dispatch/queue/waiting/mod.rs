@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use self::item::WorkKind;
-pub(crate) use self::item::{ALL_STREAMS, COPIES_MAX, QueuedItem, WorkKey};
+pub(crate) use self::item::{ALL_STREAMS, COPIES_MAX, QueuedItem, RETURNS_MAX, WorkKey};
 pub(crate) use self::limited::LimitQueueKey;
 pub(super) use self::ready::{Age, ReadyKey};
 
@@ -58,9 +58,16 @@ impl WaitingItems {
         Some(item)
     }
 
+    pub(super) fn keys_where(
+        &self,
+        is_wanted: impl Fn(&WorkKey, &QueuedItem) -> bool,
+    ) -> Vec<WorkKey> {
+        let wanted = self.items.iter().filter(|(key, item)| is_wanted(key, item));
+        wanted.map(|(key, _)| key.clone()).collect()
+    }
+
     pub(super) fn remove_where(&mut self, is_removed: impl Fn(&WorkKey, &QueuedItem) -> bool) {
-        let removed = self.items.iter().filter(|(key, item)| is_removed(key, item));
-        for key in removed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        for key in self.keys_where(is_removed) {
             self.remove(&key);
         }
     }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::{ALL_STREAMS, LimitQueueKey};
 use crate::collections::HashMap;
+use crate::dispatch::queue::streams::WorkerIdentity;
 use crate::dispatch::queue::suspects::Suspicion;
 use crate::dispatch::queue::{StreamId, WallTime};
 use crate::engine::{PRIORITY_RATIO, WorkClass};
@@ -45,6 +46,8 @@ pub(crate) struct ReadyKey {
     pub(crate) suspicion: Suspicion,
     /// These streams have the maximum number of unanswered copies.
     pub(crate) excluded_streams: Vec<StreamId>,
+    /// These workers have given the activity back too often.
+    pub(crate) returned_by: Vec<WorkerIdentity>,
     /// The queue in which the item waits for a limit. `None` if the item waits for a worker.
     pub(crate) limit_queue: Option<Arc<LimitQueueKey>>,
 }
@@ -65,8 +68,14 @@ impl ReadyKey {
             may_be_listed: false,
             suspicion: Suspicion::None,
             excluded_streams: Vec::new(),
+            returned_by: Vec::new(),
             limit_queue: None,
         }
+    }
+
+    /// Whether a worker has had the activity as often as it may.
+    pub(crate) fn excludes(&self, stream: StreamId, worker: WorkerIdentity) -> bool {
+        self.excluded_streams.contains(&stream) || self.returned_by.contains(&worker)
     }
 
     /// Whether the item waits for a time, so that no further worker would help it.
@@ -83,7 +92,7 @@ impl GroupKey {
         let (key, class) = (&*self.0, &self.0.class);
         let needs = (key.needs_history_streaming, key.needed_bytes, &key.needed_orchestrator);
         let pause = (key.paused_up_to, key.reserved_for);
-        let past = (key.may_be_listed, key.suspicion, &key.excluded_streams);
+        let past = (key.may_be_listed, key.suspicion, &key.excluded_streams, &key.returned_by);
         (&class.name, &class.version, class.priority, needs, pause, past)
     }
 }
@@ -228,10 +237,13 @@ impl<K> ReadyQueue<K> {
         self.groups.keys().map(|key| key.0.paused_up_to).filter(|id| *id > 0).collect()
     }
 
-    /// The streams that any item excludes, or is reserved for.
+    /// The streams and workers that any item excludes, or is reserved for.
     pub(crate) fn named_streams(&self) -> Vec<StreamId> {
         let keys = self.groups.keys().map(|key| &key.0);
-        keys.flat_map(|key| key.excluded_streams.iter().chain(&key.reserved_for)).copied().collect()
+        let named = keys.flat_map(|key| {
+            key.excluded_streams.iter().chain(&key.returned_by).chain(&key.reserved_for)
+        });
+        named.copied().collect()
     }
 
     /// Since when the oldest item is ready. An item that no worker may have yet does not count.
