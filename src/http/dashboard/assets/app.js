@@ -238,7 +238,11 @@ async function showLocation() {
 
 function showSelection() {
   const [scope, selected] = [one("#scope"), all("[name=selected]:checked").length];
-  if (scope) scope.textContent = selected ? `${selected} selected:` : "All matches:";
+  // The ticked rows can leave a live list. An action must not apply to all the others then.
+  const isLost = selected === 0 && history.state?.length > 0;
+  if (scope) scope.textContent = selected || isLost ? `${selected} selected:` : "All matches:";
+  for (const button of all("#selection [name=do]")) button.toggleAttribute("disabled", isLost);
+  one("#clear-selection")?.toggleAttribute("hidden", !isLost);
   const checked = selected > 0 && !one("[name=selected]:not(:checked)");
   Object.assign(one("#select-page") ?? {}, { checked, indeterminate: selected > 0 && !checked });
 }
@@ -292,7 +296,10 @@ async function openForm(url) {
   showTimes(form);
   dialog("dialog").replaceChildren(form);
   dialog("dialog").showModal();
-  (one("input:not([type=hidden], [type=radio]), textarea", form) ?? one("[data-close]", form))?.focus();
+  const fields = all("input:not([type=hidden], [type=radio], [type=checkbox], [type=submit]), textarea", form);
+  // If a link has named the event, its data is what the user must still type.
+  const isNamed = fields[0]?.matches("[name=event]:valid");
+  (fields[isNamed ? 1 : 0] ?? one("[data-close]", form))?.focus();
 }
 
 /** @type {(response: Response) => Promise<string | null | undefined>} */
@@ -303,14 +310,15 @@ async function reasonOf(response) {
 
 /**
  * Sends a form. After an error, the form stays with its input.
- * @type {(form: HTMLFormElement, pause?: number) => Promise<void>}
+ * @type {(form: HTMLFormElement, submitter: HTMLElement | null, pause?: number) => Promise<void>}
  */
-async function sendForm(form, pause = FIRST_PASS_PAUSE) {
+async function sendForm(form, submitter, pause = FIRST_PASS_PAUSE) {
   if (form.ariaBusy) return;
   form.ariaBusy = "true";
-  const response = await fetch(form.action, { method: "POST", body: valuesOf(form) }).catch(() => null);
+  const response = await fetch(form.action, { method: "POST", body: valuesOf(form, submitter) }).catch(() => null);
   if (response?.redirected) return location.assign(response.url);
-  const next = response?.ok && one("#action:has([data-repeat])", await parse(response.clone()));
+  const next = response?.ok && one("#action:has([data-repeat], #question)", await parse(response.clone()));
+  if (next && one("#question", next)) return showQuestion(form, next);
   if (next) return repeatForm(form, /** @type {HTMLFormElement} */ (next), pause);
   const problem = Object.assign(document.createElement("p"), { className: "problem", role: "alert" });
   if (response?.status === 401) {
@@ -328,6 +336,17 @@ async function sendForm(form, pause = FIRST_PASS_PAUSE) {
 }
 
 /**
+ * Shows a form again, with a question. The focus is not on its button, so a second Enter confirms nothing.
+ * @type {(form: HTMLElement, next: HTMLElement) => void}
+ */
+function showQuestion(form, next) {
+  form.replaceWith(next);
+  const question = one("#question", next);
+  question?.setAttribute("tabindex", "-1");
+  question?.focus();
+}
+
+/**
  * Shows the progress of a repair, and asks for its next pass, unless the user has closed the form.
  * @type {(form: HTMLFormElement, next: HTMLFormElement, pause: number) => Promise<void>}
  */
@@ -335,7 +354,7 @@ async function repeatForm(form, next, pause) {
   form.replaceWith(next);
   one("[data-close]", next)?.focus();
   await sleep(pause);
-  if (next.isConnected && !next.closest("dialog:not([open])")) await sendForm(next, Math.min(2 * pause, PASS_PAUSE_MAX));
+  if (next.isConnected && !next.closest("dialog:not([open])")) await sendForm(next, null, Math.min(2 * pause, PASS_PAUSE_MAX));
 }
 
 let previews = 0;
@@ -410,6 +429,10 @@ const CLICKS = {
   },
   "[data-dismiss]": (element) => hideDismissed(document, element.parentElement?.dataset.key),
   "#continue": () => (isSearching ? (isSearching = false) : continueSearch()),
+  "#clear-selection": () => {
+    history.replaceState(null, "");
+    showSelection();
+  },
   "#show-keys": () => dialog("keys").showModal(),
   "#live": () => {
     isPaused = !isPaused;
@@ -471,7 +494,7 @@ document.addEventListener("click", (event) => {
 document.addEventListener("submit", (event) => {
   const form = /** @type {HTMLFormElement} */ (event.target);
   if (form.matches("#action")) {
-    sendForm(form);
+    sendForm(form, event.submitter);
   } else if (form.matches("[data-dialog]")) {
     openForm(`${form.action}?${valuesOf(form, event.submitter)}`);
   } else if (form.matches("#save-view")) {

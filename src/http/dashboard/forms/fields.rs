@@ -19,6 +19,7 @@ use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
 use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
+use crate::input::payload;
 use crate::input::time::TimeReader;
 
 /// Maximum number of names that a field suggests.
@@ -169,7 +170,8 @@ async fn start(
 ) -> Result<Markup, Status> {
     let mut first = Parameters::default();
     if let Some(id) = values.optional("like") {
-        let model = hub.instance(id).await?;
+        let run = hub.execution_by_id(id, values.get("execution")).await?;
+        let model = hub.instance_in(&run).await?;
         first.set("name", model.name);
         first.set("payload", model.input.unwrap_or_default());
         first.set("version", model.version.unwrap_or_default());
@@ -309,7 +311,10 @@ pub(super) fn json(values: &Parameters, label: &str) -> Markup {
                 "\n" (values.get("payload"))
             }
         }
-        p #not-json .muted hidden { "This text is not JSON. The server accepts it, but most SDKs cannot read it." }
+        label #not-json hidden[payload::is_json(values.optional("payload").unwrap_or("null"))] {
+            input type="checkbox" name="raw" value="yes" checked[values.has("raw")];
+            "This text is not JSON. Send it as raw text, although most SDKs cannot read it"
+        }
     }
 }
 

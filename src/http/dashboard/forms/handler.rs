@@ -13,7 +13,7 @@ use crate::http::parameters::Parameters;
 
 const FIELDS: [&str; 2] = ["on-cancel", "on-failure"];
 const UNDOES: [(&str, &str); 3] = [
-    ("", "Unchanged, and no for a new handler"),
+    ("", "Unchanged (a new handler needs yes or no)"),
     ("yes", "Yes: an instance ends only after its handler, and no rewind continues it"),
     ("no", "No: the handler starts after the end"),
 ];

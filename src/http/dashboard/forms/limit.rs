@@ -50,16 +50,13 @@ fn fields_of(limit: &Limit) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Applies the edited fields to a limit, and keeps its pause.
+/// Applies the edited fields to a limit.
 pub(super) fn edited(stored: &Limit, values: &Parameters) -> Result<LimitChange, Status> {
     let mut fields = fields_of(stored);
     for (field, text) in fields.iter_mut().filter(|(field, _)| edits::is_edited(values, field)) {
         *text = values.get(field).to_owned();
     }
-    let settings = settings_in(&Parameters(fields))?;
-    // The number 0 is a pause by itself, and must not replace the number for the resume.
-    let needs_pause = stored.is_paused && settings.concurrent != Some(0);
-    Ok(if needs_pause { LimitChange::SetPaused(settings) } else { LimitChange::Set(settings) })
+    Ok(LimitChange::Set(settings_in(&Parameters(fields))?))
 }
 
 /// Returns the verb and the content of a form. Adds the first values of its fields to `values`.
@@ -125,12 +122,12 @@ pub(super) async fn form(
             "Resume",
             html! { p { "Lets " (waiting) " start. Afterwards: " (describe(&limit)) "." } },
         ),
-        (LimitChange::Lift, Some(_)) => {
-            let notes = warnings(&hub.preview_lift(target).await?);
-            (
-                "Lift",
-                html! { p { "Removes the limit, and lets " (waiting) " start at once." } (notes) },
-            )
+        (LimitChange::Lift, Some(limit)) => {
+            let body = html! {
+                p { "Removes the limit" @if !limit.is_paused { ", and lets " (waiting) " start at once" } "." }
+                (warnings(&hub.preview_lift(target).await?))
+            };
+            ("Lift", body)
         }
         (_, None) => {
             return Err(Status::not_found(format!(

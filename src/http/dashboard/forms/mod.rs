@@ -6,6 +6,7 @@
 
 mod action;
 mod change;
+mod checks;
 mod commands;
 mod edits;
 mod family;
@@ -26,6 +27,7 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use self::change::Change;
+use self::checks::Confirmation;
 use super::links::{Link, Section};
 use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
@@ -68,6 +70,8 @@ enum Next {
     Page(Link),
     /// The form is shown again, because its change needs a further pass.
     Again,
+    /// The form is shown again with a question. Nothing has changed.
+    Ask(Confirmation),
 }
 
 pub(super) async fn handle(page: Arc<Page>) -> PageResult {
@@ -97,12 +101,13 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         return redirect(&page.here().with("to", values.get("to")));
     }
     let origin = origin(&page, &hub, &blank);
-    let mut problem = None;
+    let (mut problem, mut question) = (None, None);
     if page.form.is_some() {
         match submit(&page, &hub, name, &values).await {
             Ok(Next::Origin) => return redirect(&origin.with("done", name)),
             Ok(Next::Page(next)) => return redirect(&next.with("done", name)),
             Ok(Next::Again) => values.set("waiting", "yes"),
+            Ok(Next::Ask(confirmation)) => question = Some(confirmation),
             Err(status) => problem = Some(status),
         }
     }
@@ -117,10 +122,11 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         Err(status) => return Err(problem.unwrap_or(status)),
     };
     let change = requested_change(&page, name, &values).await.unwrap_or_else(|_| blank.clone());
-    let hints = match problem {
-        Some(_) => html! { div #hints role="status" {} },
-        None => hints::show(&page, &Ok(change.clone()), &values).await,
+    let hints = match problem.is_some() || question.is_some() {
+        true => html! { div #hints role="status" {} },
+        false => hints::show(&page, &Ok(change.clone()), &values).await,
     };
+    let needs_click = form.is_destructive || checks::repeats_steps(&blank);
     // In these forms, a button "Cancel" would seem to cancel the instance, or a repair that is under way.
     let close = if ["Cancel", "Terminate", "Repair"].iter().any(|verb| form.title.starts_with(verb))
     {
@@ -130,8 +136,16 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     };
     let body = html! {
         form #action .fields method="post" action=(page.here()) {
+            // Enter in a field presses the first button of a form, and does nothing if that is disabled.
+            @if needs_click || question.is_some() { input type="submit" disabled hidden; }
             h1 { (form.title) }
             @if let Some(problem) = &problem { p.problem role="alert" { (sentence(problem.message())) } }
+            @if let Some(Confirmation { text, button, subject }) = &question {
+                div #question .harm role="alert" {
+                    p { "Nothing has changed yet. " (text) }
+                    p.buttons { button.destructive name="confirmed" value=(subject) { (button) } }
+                }
+            }
             (form.body)
             (hints)
             p.buttons {
@@ -159,6 +173,14 @@ async fn submit(page: &Page, hub: &str, name: &str, values: &Parameters) -> Resu
         && page.form.as_ref().is_none_or(|form| form.get("confirm") != hub)
     {
         return Err(Status::invalid_argument("the name differs from the name of the task hub"));
+    }
+    checks::check_payload(&change, values)?;
+    // A link can fill the fields of a form, but it cannot confirm.
+    let confirmed = page.form.as_ref().map(|form| form.get("confirmed"));
+    if let Some(question) = Box::pin(checks::confirmation(page, &change)).await?
+        && confirmed != Some(&question.subject)
+    {
+        return Ok(Next::Ask(question));
     }
     if let Change::Instance(InstanceAction { id, request: ActionRequest::Repair(options) }) = change
     {
@@ -208,8 +230,11 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
                 return Err(Status::failed_precondition(text));
             }
             match schedule.change {
-                ServerScheduleChange::Backfill(_) if runs.instance_id.is_none() => {
-                    let text = "the schedule has no planned time in this period";
+                ServerScheduleChange::Backfill(_) if runs.started + runs.waiting == 0 => {
+                    let text = match runs.existing {
+                        0 => "the schedule has no planned time in this period",
+                        _ => "each planned time of this period has a run already",
+                    };
                     return Err(Status::invalid_argument(text));
                 }
                 ServerScheduleChange::Delete => links.section(Section::Schedules),

@@ -14,8 +14,8 @@ use crate::input::duration;
 use crate::input::time::{Direction, TimeReader};
 
 const OVERLAPS: [(&str, &str); 4] = [
-    ("skip", "Skip the new run"),
     ("wait", "Start the new run afterwards"),
+    ("skip", "Skip the new run"),
     ("allow", "Run both"),
     ("terminate", "Terminate the previous run"),
 ];

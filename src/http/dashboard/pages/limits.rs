@@ -42,18 +42,24 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
                     "may start per second. A pause lets none start."
                 }
             } @else {
-                (limit_table(&page, &limits))
+                (limit_table(&page, &limits, None))
             }
         }
         section #handlers { (handler_section(&page, &handlers)) }
     })
 }
 
-pub(super) fn limit_table(page: &Page, limits: &[Limit]) -> Markup {
+/// On the page of one name, `subject` is this name. A button "Pause" there must not pause a whole pattern.
+pub(super) fn limit_table(page: &Page, limits: &[Limit], subject: Option<&str>) -> Markup {
     let may_change = page.may(Call::SetLimit);
     let mut headings = vec!["State", "Name", "#Waiting", "#Running", "Limit", "Kind"];
     headings.extend(may_change.then_some("Actions"));
-    let rows = html! { @for limit in limits { (row(page, limit, may_change)) } };
+    let rows = html! {
+        @for limit in limits {
+            @let can_pause = subject.is_none_or(|name| name.to_lowercase() == limit.name);
+            (row(page, limit, limits.iter().find(|it| it.pauses(limit)), may_change, can_pause))
+        }
+    };
     html! { div.limits { (table("Limits", &headings, rows)) } }
 }
 
@@ -89,7 +95,14 @@ fn handler_section(page: &Page, handlers: &[Handlers]) -> Markup {
     }
 }
 
-fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
+/// `pause` is a paused limit that covers the name of this one.
+fn row(
+    page: &Page,
+    limit: &Limit,
+    pause: Option<&Limit>,
+    may_change: bool,
+    can_pause: bool,
+) -> Markup {
     let per_tag = limit.per_tag.as_deref().unwrap_or_default();
     let button = |verb: &str, label: &str| {
         let link = page.links.page(&format!("limit-{verb}"));
@@ -100,7 +113,13 @@ fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
     };
     html! {
         tr data-key={ (limit.kind) "/" (limit.name) "/" (per_tag) } {
-            td { @if limit.is_paused { (badge("suspended", "paused")) } @else { (badge("running", "active")) } }
+            td {
+                @match pause {
+                    _ if limit.is_paused => (badge("suspended", "paused")),
+                    Some(pattern) => (badge("suspended", &format!("paused by {}", name(&pattern.name)))),
+                    None => (badge("running", "active")),
+                }
+            }
             td.id { (name(&limit.name)) }
             td.number data-label="waiting" { (number(limit.waiting)) }
             td.number data-label="running" { (limit.running.map_or_else(|| "–".to_owned(), number)) }
@@ -108,7 +127,7 @@ fn row(page: &Page, limit: &Limit, may_change: bool) -> Markup {
             td { (limit.kind) }
             @if may_change {
                 td { div.actions {
-                    @if limit.is_paused { (button("resume", "Resume…")) } @else { (button("pause", "Pause…")) }
+                    @if limit.is_paused { (button("resume", "Resume…")) } @else if can_pause { (button("pause", "Pause…")) }
                     (button("set", "Change…")) (button("lift", "Lift…"))
                 } }
             }

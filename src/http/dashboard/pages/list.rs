@@ -257,6 +257,7 @@ fn actions(filter: &str) -> Markup {
             @for action in offered {
                 button name="do" value=(action.name()) { (action.info().label) "…" }
             }
+            button #clear-selection .quiet type="button" hidden data-keep { "The selected rows have left the list. Use all matches" }
         }
     }
 }

@@ -105,7 +105,11 @@ fn gap_headline(page: &Page, schedule: &ServerSchedule, gap: &ScheduleGap) -> Ma
                     "See " (instance_link(&page.links, run)) ". "
                 }
                 @if !gap.is_open { "The gap has ended. " }
-                "The lost runs do not start by themselves. A backfill adds them."
+                @if gap.waiting > 0 {
+                    "The runs start one after the other when it has ended. A pause drops them."
+                } @else {
+                    "The lost runs do not start by themselves. A backfill adds them."
+                }
             }
         }
     }

@@ -218,6 +218,9 @@ pub(crate) fn pause_link(page: &Page, health: &NameHealth) -> Option<Link> {
 fn harm(items: &HarmfulItems) -> String {
     let harm = match items.isolation() {
         Isolation::TooManyCopies => "hangs in all workers",
+        Isolation::Returned => {
+            "comes back from all workers, and waits for a new worker or a resend"
+        }
         _ => "probably ends its worker",
     };
     let item = match ItemKind::from_number(items.kind) {
@@ -323,11 +326,14 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             link = Some(("Oldest instance".to_owned(), links.instance(&it.instance)));
             let [one, many] = ["activity has", "activities have"]
                 .map(|words| format!("{} {words}", name(&it.name)));
+            let usual = match it.longest {
+                0 => "No recent attempt has completed".to_owned(),
+                longest => format!("The longest recent attempt took {}", rough_duration(longest)),
+            };
             format!(
-                "{} run for up to {}. The longest recent attempt took {}.",
+                "{} run for up to {}. {usual}.",
                 count(it.count, &one, &many),
-                rough_duration(Time(it.since).age()),
-                rough_duration(it.longest)
+                rough_duration(Time(it.since).age())
             )
         }
         HubProblem::Harmful(it) => {

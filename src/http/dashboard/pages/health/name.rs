@@ -172,7 +172,7 @@ async fn rules(page: &Page, hub: &HubView, it: &NameHealth) -> Result<Markup, St
                 @if page.may(Call::SetLimit) && it.can_have_own_rule() { a href=(add) data-dialog { "Add a limit…" } }
             }
         } @else {
-            (limit_table(page, &limits))
+            (limit_table(page, &limits, Some(&it.name)))
         }
         @if !handlers.is_empty() { (handler_table(page, &handlers)) }
     })

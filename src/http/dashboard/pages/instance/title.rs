@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use super::children::Children;
 use super::repairs;
 use crate::api::Call;
-use crate::api::model::{Action, Ending, HubView, Instance, InstanceStatus};
+use crate::api::model::{Action, Ending, HANDLER_TAG, HubView, Instance, InstanceStatus};
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::pages::list::display_name;
@@ -92,8 +92,10 @@ fn buttons(page: &Page, instance: &Instance, children: &Children) -> Markup {
             @if instance.ending.as_deref().is_some_and(can_be_waived) && page.may(Call::WaiveHandler) {
                 (form_button(&links.page("waive").with("id", id), "Waive…"))
             }
-            @if instance.status.has_ended() && page.may(Call::StartInstance) {
-                (form_button(&links.page("start").with("like", id), "Start similar…"))
+            // A copy of a handler would refund a second time.
+            @if instance.status.has_ended() && page.may(Call::StartInstance) && !instance.tags.contains_key(HANDLER_TAG) {
+                @let form = links.page("start").with("like", id).with("execution", page.query.get("execution"));
+                (form_button(&form, "Start similar…"))
             }
             @if !in_menu.is_empty() {
                 details.menu {
