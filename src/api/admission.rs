@@ -52,6 +52,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ClearHub(_) => AdmissionClass::Deletion,
         Command::CreateHub(_)
         | Command::CountInstances(_)
+        | Command::ReadTime(_)
         | Command::CreateJob(_)
         | Command::SetJobState(_)
         | Command::Terminate(_)

@@ -38,7 +38,7 @@ mod time;
 pub(crate) mod workers;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use bytes::Bytes;
 use durahub_cluster::AdmissionClass;
@@ -115,6 +115,8 @@ struct Shared {
     purge_slots: tokio::sync::Semaphore,
     delivered_answers: entities::delivered_answers::DeliveredAnswers,
     reads: model::SharedReads,
+    /// No orchestration will end before this time. `ListInstanceIds` needs it.
+    settled_time: AtomicI64,
     /// The setting `fail_waits_on_hold`.
     fails_waits_on_hold: AtomicBool,
     port: watch::Receiver<PortState>,
@@ -141,6 +143,7 @@ impl Api {
             purge_slots: tokio::sync::Semaphore::new(endings::purge::FILTERS_AT_ONCE),
             delivered_answers: Default::default(),
             reads: Default::default(),
+            settled_time: AtomicI64::new(i64::MIN),
             fails_waits_on_hold: AtomicBool::new(false),
             port,
         }))
@@ -246,6 +249,16 @@ impl Api {
         match excess_id_bytes(id) {
             Some(excess) => Err(Status::invalid_argument(format!(
                 "{field}: its length is {excess}; choose a shorter id"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns an error if no id can begin with this text.
+    fn check_prefix(field: &str, prefix: &str) -> Result<(), Status> {
+        match excess_id_bytes(prefix) {
+            Some(excess) => Err(Status::invalid_argument(format!(
+                "{field}: its length is {excess}; no id is that long, so use a shorter prefix"
             ))),
             None => Ok(()),
         }

@@ -87,6 +87,14 @@ pub(crate) fn from_completion_error(error: CompletionError) -> Status {
     }
 }
 
+/// Turns the error for something that does not exist into `None`.
+pub(super) fn unless_missing<T>(result: Result<T, Status>) -> Result<Option<T>, Status> {
+    match result {
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tonic::Code;

@@ -18,7 +18,7 @@ use crate::policy::handlers::{HandlerChange, Handlers};
 
 const EXAMPLES: &str = "Examples:
   durahub hub handler default --orchestration order --on-cancel undo_order --on-failure undo_order --undoes
-  durahub hub handler default --orchestration '*' --on-failure tell_staff
+  durahub hub handler default --orchestration '*' --on-failure tell_staff --undoes=no
   durahub hub handler default --orchestration order --on-cancel default";
 
 /// Arguments of `durahub hub handler`.
@@ -38,7 +38,7 @@ pub(super) struct HandlerArgs {
     #[arg(long, value_name = "HANDLER")]
     on_failure: Option<String>,
     /// Marks the handlers of this command as compensation handlers, which undo steps. An instance then ends only after its handler, and no rewind continues it.
-    /// A handler keeps this mark until --undoes=no.
+    /// A new handler needs --undoes or --undoes=no. A stored one keeps its mark.
     #[arg(long, value_name = "yes|no", requires = "change", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     undoes: Option<bool>,

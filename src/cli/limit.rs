@@ -54,15 +54,15 @@ pub(super) struct LimitArgs {
     per_tag: Option<String>,
     #[command(flatten)]
     options: OptionArgs,
-    /// Remove all options of the limit, except `--once yes`.
+    /// Remove all options of the limit, except `--once yes` and a pause.
     #[arg(long, conflicts_with_all = option_names())]
     lift: bool,
-    /// Start no further work with this name. Running work continues. With --concurrent, that number applies after the
-    /// resume. Without --pause, --concurrent ends a pause.
+    /// Start no further work with this name. Running work continues. Only --resume ends a pause, and other options
+    /// apply after it.
     #[arg(long, conflicts_with = "lift")]
     pause: bool,
     /// Let the work start again, with the numbers from before the pause.
-    #[arg(long, conflicts_with_all = ["concurrent", "lift", "pause"])]
+    #[arg(long, conflicts_with = "pause")]
     resume: bool,
 }
 
@@ -125,9 +125,11 @@ impl LimitArgs {
         let per_tag = self.per_tag.unwrap_or_default();
         let target = own::Limit { kind: kind.into(), name, per_tag, ..Default::default() };
         let old = stored.iter().flat_map(|it| &it.limit).find(|it| it.has_same_target(&target));
-        let mut limit = old.unwrap_or(&target).clone();
+        let stays_paused = old.is_some_and(own::Limit::is_paused) && !self.resume;
+        let mut limit = old.unwrap_or(&target).clone().with_pause(false);
         if self.lift {
-            lift_notes(&limit).iter().for_each(|note| output::note(note));
+            let notes = lift_notes(&limit.clone().with_pause(stays_paused));
+            notes.iter().for_each(|note| output::note(note));
             limit = limit.lifted();
         }
         for option in LIMIT_OPTIONS {
@@ -145,14 +147,15 @@ impl LimitArgs {
             output::note("--grace does not apply to a deadline, whose grace is five minutes");
         }
         note_inherited(&target, &self.options, stored);
-        if self.pause || self.resume {
-            limit = limit.with_pause(self.pause);
+        if self.pause || stays_paused {
+            limit = limit.with_pause(true);
+            if self.lift || self.options.is_off("concurrent") {
+                // Without a number, the server would keep the old one.
+                limit.resumes_with = Some(0);
+            }
         }
-        if old.is_some_and(own::Limit::is_paused) && has("concurrent") && !limit.is_paused() {
-            let name = &limit.name;
-            output::note(&format!(
-                "the pause of {name} ends, so its work starts again; add --pause to keep a pause"
-            ));
+        if stays_paused && !self.pause && !self.lift {
+            output::note(&format!("{} stays paused; --resume ends the pause", limit.name));
         }
         if old.is_none() && !limit.is_set() {
             let text = format!(
@@ -199,12 +202,7 @@ pub(super) async fn run(
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
     let typed = args.options.clone();
-    let removes_number = args.pause && args.options.is_off("concurrent");
-    if let Some(mut limit) = args.change(&hub, &answer.get_ref().limits, server.idempotent)? {
-        if removes_number {
-            // Without a number, the server would keep the old one.
-            limit.resumes_with = Some(0);
-        }
+    if let Some(limit) = args.change(&hub, &answer.get_ref().limits, server.idempotent)? {
         answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
         let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
         let stored = stored.find(|it| it.has_same_target(&limit)).cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `durahub hub resend`: ends the pauses of the activities that the server retries.
+//! `durahub hub resend`: sends the activities again that the server retries, or that workers have given back too often.
 
 use clap::Args;
 use durahub_proto::own;

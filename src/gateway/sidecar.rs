@@ -31,6 +31,11 @@ fn trace_header(headers: &MetadataMap) -> Option<&str> {
     headers.get("traceparent").and_then(|value| value.to_str().ok())
 }
 
+/// Whether the gRPC library of the client has sent this call before.
+fn is_retry(headers: &MetadataMap) -> bool {
+    headers.contains_key("grpc-previous-rpc-attempts")
+}
+
 /// Waits for an instance. The result for a missing instance depends on the SDK (R2.36).
 ///
 /// The .NET SDK gets `NOT_FOUND`, because it cannot handle a response without a state. All other SDKs get a response
@@ -79,7 +84,8 @@ impl TaskHubSidecarService for SidecarService {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
         let key = call_key(&self.0, "start", &request)?;
         let span = self.0.start_span(hub, request.get_ref(), trace_header(request.metadata()));
-        let response = self.0.start(hub, request.into_inner(), key).await;
+        let is_retry = is_retry(request.metadata());
+        let response = self.0.start(hub, request.into_inner(), key, is_retry).await;
         call_spans::end(span, &response, |response| Some(&response.instance_id));
         let response = response?;
         subject.set_instance(&response.instance_id);
@@ -243,7 +249,8 @@ impl TaskHubSidecarService for SidecarService {
     ) -> RpcResult<wire::RestartInstanceResponse> {
         audit_subject(&request, |request| &request.instance_id);
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0.restart(hub, request.into_inner()).await.map(Response::new)
+        let is_retry = is_retry(request.metadata());
+        self.0.restart(hub, request.into_inner(), is_retry).await.map(Response::new)
     }
 
     async fn query_instances(

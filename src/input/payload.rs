@@ -9,12 +9,15 @@ pub(crate) fn is_json(text: &str) -> bool {
     serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
 }
 
-/// Returns a warning about a payload that is not JSON. The warning does not quote the payload.
-pub(crate) fn warning(field: &str, text: &str) -> Option<String> {
+/// Says where a payload is not JSON. The sentence does not quote the payload.
+pub(crate) fn problem(field: &str, text: &str) -> Option<String> {
     let error = serde_json::from_str::<serde::de::IgnoredAny>(text).err()?;
-    Some(format!(
-        "{field} is not JSON ({error}); the server accepts it, but most SDKs cannot read it"
-    ))
+    Some(format!("{field} is not JSON ({error})"))
+}
+
+/// Returns a warning about a payload that is not JSON.
+pub(crate) fn warning(field: &str, text: &str) -> Option<String> {
+    Some(problem(field, text)? + "; the server accepts it, but most SDKs cannot read it")
 }
 
 /// Reads a payload in a JSON request. A string is the payload itself, and any other value stands for its own JSON text.

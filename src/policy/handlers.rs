@@ -13,6 +13,7 @@ use crate::input::choice;
 pub(crate) const HANDLERS_MAX: usize = 100;
 const NAME_BYTES: usize = 200;
 pub(crate) const YES: &str = "yes";
+pub(crate) const NO: &str = "no";
 
 /// The handlers of one name of orchestrations.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -82,7 +83,7 @@ impl HandlerChange {
             if let Some(undoes) = self.undoes
                 && names_handler(&value)
             {
-                settings.insert(mark_of(&rule), if undoes { YES } else { "no" }.to_owned());
+                settings.insert(mark_of(&rule), if undoes { YES } else { NO }.to_owned());
             }
             settings.insert(rule, value);
         }
@@ -116,12 +117,14 @@ pub(crate) fn names_handler(value: &str) -> bool {
     !(value.is_empty() || choice::is(value, DEFAULT) || choice::is(value, EndRules::OFF))
 }
 
-/// Completes the `changes` of the `stored` settings: a mark belongs to its handler, and goes with it. Returns warnings.
+/// Completes the `changes` of the `stored` settings: a mark belongs to its handler, and goes with it.
+///
+/// A new handler must come with its mark, because neither guess is safe. An unmarked refund can overtake the charge, and a
+/// marked notification prevents a rewind.
 pub(crate) fn update_marks(
     stored: &BTreeMap<String, String>,
     changes: &mut BTreeMap<String, String>,
-) -> Result<Vec<String>, String> {
-    let mut warnings = Vec::new();
+) -> Result<(), String> {
     for (setting, value) in changes.clone() {
         let mark = mark_of(&setting);
         if let Some(rule) = marked_rule(&setting) {
@@ -129,17 +132,20 @@ pub(crate) fn update_marks(
             if value == YES && !handler.is_some_and(|it| names_handler(it)) {
                 return Err(format!("{setting}: there is no handler to mark; set {rule} too"));
             }
-        } else if stored.contains_key(&mark)
+        } else if split(&setting).is_some()
             && !changes.contains_key(&mark)
             && stored.get(&setting) != Some(&value)
         {
-            changes.insert(mark, String::new());
-            warnings.extend(names_handler(&value).then(|| {
-                format!("{setting}: unlike the handler that it replaces, {value} is not marked as a compensation handler; if it undoes steps, add --undoes")
-            }));
+            if names_handler(&value) {
+                return Err(format!(
+                    "undoes: is missing for {value}; choose yes if this handler undoes steps, such as a refund does, or else no \
+                     (--undoes=yes or --undoes=no, or the setting {mark})"
+                ));
+            }
+            changes.extend(stored.contains_key(&mark).then(|| (mark, String::new())));
         }
     }
-    Ok(warnings)
+    Ok(())
 }
 
 /// Returns the stored name and value of a handler's setting. An empty value removes the setting.
@@ -147,7 +153,7 @@ pub(super) fn stored(setting: &str, value: &str) -> Result<(String, String), Str
     if let Some(rule) = marked_rule(setting) {
         let value = match value.trim().to_lowercase().as_str() {
             YES | "true" => YES,
-            "no" | "false" | DEFAULT => "",
+            NO | "false" | DEFAULT => "",
             _ => return Err(format!("{setting:.64}: write yes or no")),
         };
         return Ok((mark_of(&stored(rule, DEFAULT)?.0), value.to_owned()));

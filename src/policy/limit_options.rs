@@ -43,12 +43,12 @@ pub(crate) struct LimitOption {
 pub(crate) fn lift_notes(limit: &Limit) -> Vec<String> {
     let (lifted, resumed) = (limit.clone().lifted(), limit.clone().with_pause(false));
     let options = LIMIT_OPTIONS.iter().filter(|it| (it.get)(&lifted).is_none());
-    let options = options.filter_map(|it| Some(format!("{} {}", it.name, (it.get)(&resumed)?)));
     let removed: Vec<_> =
-        options.chain(limit.is_paused().then(|| "the pause".to_owned())).collect();
+        options.filter_map(|it| Some(format!("{} {}", it.name, (it.get)(&resumed)?))).collect();
     let notes = [
         (!removed.is_empty()).then(|| format!("this removes {}", removed.join(", "))),
         lifted.once.map(|_| "the rule once stays; to end it, set once to no".to_owned()),
+        limit.is_paused().then(|| "the pause stays; to end it, resume the work".to_owned()),
     ];
     notes.into_iter().flatten().collect()
 }

@@ -21,6 +21,7 @@ mod call_bucket;
 mod http_port;
 mod request_body;
 mod request_memory;
+mod request_size;
 mod reservation;
 
 use std::any::Any;
@@ -50,6 +51,7 @@ use crate::tls::ConnectionInfo;
 use call_bucket::{CallBucket, CallGuard};
 use request_body::{DrainOnDrop, RequestBody};
 use request_memory::{ByteBudget, NodeMemory};
+use request_size::SizeClass;
 
 /// Path of the call that opens a worker stream. A connection with such a call belongs to a worker.
 const WORKER_STREAM_METHOD: &str = "/TaskHubSidecarService/GetWorkItems";
@@ -256,8 +258,10 @@ impl Throttle {
             return Err(Status::unimplemented("no such call"));
         }
         let mut body = self.request_body(body);
-        let permits =
-            self.reserve_memory(needs, &connection, header_bytes(&head.headers), &mut body).await?;
+        let size = SizeClass::of(needs, head.uri.path());
+        let permits = self
+            .reserve_memory(needs, size, &connection, header_bytes(&head.headers), &mut body)
+            .await?;
         // Handlers that change instances or complete work items keep the message in memory until they respond.
         // Therefore they also keep the permits of the message. Handlers that only read data keep a small part of the
         // message, and may wait for a long time. Therefore their permits are released as soon as they have read the
@@ -286,7 +290,13 @@ impl Throttle {
         let (connection, mut body) =
             (self.connection(Some(connection)), self.request_body(DrainOnDrop(body)));
         let reserved = self
-            .reserve_memory(Some(Requirement::Work), &connection, header_bytes, &mut body)
+            .reserve_memory(
+                Some(Requirement::Work),
+                SizeClass::Any,
+                &connection,
+                header_bytes,
+                &mut body,
+            )
             .await;
         let (message, permits) = match reserved {
             Ok(permits) => (CompletionMessage::Whole(body.read_message().await?), Some(permits)),
@@ -308,6 +318,7 @@ impl Throttle {
     async fn reserve_memory(
         &self,
         needs: Option<Requirement>,
+        size: SizeClass,
         connection: &ConnectionState,
         header_bytes: usize,
         body: &mut RequestBody,
@@ -317,17 +328,7 @@ impl Throttle {
             let node = self.0.node.read();
             (node.limits, Arc::clone(&node.memory[kind]))
         };
-        // Callers of health probes are not authenticated, so their requests must be small enough to need no permits.
-        let (max_bytes, setting) = match needs {
-            Some(Requirement::Nothing) => (MAX_UNRESERVED, ""),
-            _ => (limits.message_bytes, " (limits.max_message_bytes)"),
-        };
-        let check_size = |bytes: usize| match bytes <= max_bytes {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted(format!(
-                "the request is larger than the {max_bytes} bytes that this server accepts{setting}; send less at once"
-            ))),
-        };
+        let check_size = |bytes: usize| size.check(bytes, limits.message_bytes);
         check_size(header_bytes)?;
         let needs_permit = |bytes: &usize| *bytes > MAX_UNRESERVED;
         let place = needs_permit(&header_bytes)

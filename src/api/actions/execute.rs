@@ -89,7 +89,7 @@ impl Operation for InstanceAction {
             ActionRequest::Reset(options) => done.warnings = api.reset(&hub, id, options).await?,
             ActionRequest::Restart(options) => {
                 done.output.instance_id =
-                    api.restart(hub.id, options.into_wire(id)).await?.instance_id;
+                    api.restart(hub.id, options.into_wire(id), false).await?.instance_id;
             }
             ActionRequest::Purge(options) => {
                 api.purge(hub.id, options.into_wire(id), None).boxed().await?;

@@ -10,7 +10,7 @@ use crate::api::actions::{Action, CancelOptions};
 use crate::api::model::{HubView, excerpt};
 use crate::api::repairs::advice::RETRIES_ANYWAY;
 use crate::api::{Api, propose, status};
-use crate::engine::command::{Cancel, CopyEndRules, Feature};
+use crate::engine::command::{Cancel, CopyEndRules};
 use crate::engine::read;
 use crate::engine::state::{DEFAULT_GRACE, EndRules};
 use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
@@ -41,13 +41,12 @@ impl Api {
         Ok(grace_milliseconds.map_or(DEFAULT_GRACE, |it| it as i64 * 1_000_000))
     }
 
-    /// Checks and completes a change of the handlers in the `settings` of a task hub. Returns warnings.
+    /// Checks and completes a change of the handlers in the `settings` of a task hub.
     pub(crate) fn check_handlers(
         mut settings: BTreeMap<String, String>,
         changes: &mut BTreeMap<String, String>,
-    ) -> Result<Vec<String>, Status> {
-        let warnings =
-            handlers::update_marks(&settings, changes).map_err(Status::invalid_argument)?;
+    ) -> Result<(), Status> {
+        handlers::update_marks(&settings, changes).map_err(Status::invalid_argument)?;
         settings.extend(changes.clone());
         if settings
             .iter()
@@ -59,7 +58,7 @@ impl Api {
                 "a task hub has at most {HANDLERS_MAX} handlers; remove one with the value default, or combine names with *"
             )));
         }
-        Ok(warnings)
+        Ok(())
     }
 
     /// Returns when all partitions follow the current handlers and deadlines of a task hub.

@@ -486,7 +486,7 @@ impl Api {
 
     /// Reads instances and their children from the partitions that store them. The result omits an instance that no
     /// longer exists. It also omits an instance whose id was reused for a new instance.
-    pub(super) async fn read_tree_nodes(
+    pub(in crate::api) async fn read_tree_nodes(
         &self,
         hub: HubId,
         instances: Vec<TreeNodeRef>,

@@ -28,6 +28,10 @@ impl Api {
                         The filter due:yes lists its handler.";
             return Ok(Some(text.to_owned()));
         }
+        if !record.replaced_runs.is_empty() {
+            let text = "Retention keeps this instance as long as the failed or terminated runs that it has replaced. A purge still deletes it.";
+            return Ok(Some(text.to_owned()));
+        }
         let Some(parent) = record.parent_ref() else { return Ok(None) };
         let answer = self.ask_parent(hub, instance, &parent).await?;
         let parent = &parent.instance;

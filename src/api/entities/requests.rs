@@ -137,6 +137,7 @@ impl Api {
             include_stateless: query.include_transient,
             include_states: query.include_state,
         };
+        Api::check_prefix("query.instanceIdStartsWith", &list.prefix)?;
         let by_time = list.is_by_time();
         let token = query.continuation_token.filter(|token| !token.is_empty());
         let after = token.map(|token| {

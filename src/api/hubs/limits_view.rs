@@ -1,12 +1,16 @@
 //! The limits of a task hub, with the work that runs and waits.
 
 use durahub_proto::own;
+use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use tonic::Status;
 use utoipa::ToSchema;
 
+use super::limits::REPORT_TIME;
 use crate::api::Api;
-use crate::api::model::{HubView, UncountedWork, excerpt};
+use crate::api::model::{HubView, ItemKind, UncountedWork, excerpt};
+use crate::engine::state::NamePattern;
 use crate::input::choice;
 use crate::policy::limit_options::lift_notes;
 
@@ -139,6 +143,13 @@ pub(crate) struct Limit {
     pub(crate) warning: Option<String>,
 }
 
+impl Limit {
+    /// Whether this limit is paused, and covers the name of `other`.
+    pub(crate) fn pauses(&self, other: &Limit) -> bool {
+        self.is_paused && self.kind == other.kind && NamePattern(&self.name).matches(&other.name)
+    }
+}
+
 impl From<own::LimitStatus> for Limit {
     fn from(own::LimitStatus { limit, running, waiting, warning }: own::LimitStatus) -> Limit {
         let limit = limit.unwrap_or_default();
@@ -159,9 +170,9 @@ impl From<own::LimitStatus> for Limit {
 /// A change of a limit.
 #[derive(Clone, Debug)]
 pub(crate) enum LimitChange {
-    /// Ends a pause, unless `concurrent` is 0.
+    /// Keeps a pause, as each change but a resume does.
     Set(LimitSettings),
-    /// Sets the numbers that apply after the next resume.
+    /// Pauses, and sets the numbers that apply after the next resume.
     SetPaused(LimitSettings),
     /// Creates the limit if it does not exist.
     Pause,
@@ -179,6 +190,21 @@ impl HubView {
         Ok(all.find(|it| it.limit.iter().any(|it| it.has_same_target(&target.0))).map(Limit::from))
     }
 
+    /// Returns the kinds of recent work with this name. A partition without a leader must not prevent a pause, so they may lack some.
+    pub(crate) async fn kinds_of(&self, name: &str) -> Vec<&'static str> {
+        let (health, counts) = tokio::join!(
+            timeout(REPORT_TIME, self.health(Some(name)).boxed()),
+            timeout(REPORT_TIME, self.counts().boxed())
+        );
+        let names = health.into_iter().flatten().flat_map(|it| it.names);
+        let mut kinds: Vec<_> = names.map(|it| it.kind.limit_name()).collect();
+        let mut orchestrators = counts.into_iter().flatten().flat_map(|it| it.by_name.into_keys());
+        if orchestrators.any(|it| it.to_lowercase() == name.to_lowercase()) {
+            kinds.push(ItemKind::Orchestrator.limit_name());
+        }
+        kinds
+    }
+
     /// Returns the limit that a change makes of `old`.
     fn changed_limit(
         &self,
@@ -186,13 +212,14 @@ impl HubView {
         change: &LimitChange,
         old: Option<own::Limit>,
     ) -> Result<own::Limit, Status> {
-        Ok(match (change, old) {
+        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
+        let limit = match (change, old) {
             (LimitChange::SetPaused(settings), _) => settings.of(target).with_pause(true),
             (LimitChange::Set(settings), _) => {
                 let limit = settings.of(target);
                 let remedy = "concurrent: a limit needs this number, perSecond, a lease, a timeout, retryFor, once, a deadline or batch; to remove a limit, lift it";
                 Some(limit)
-                    .filter(own::Limit::is_set)
+                    .filter(|it| it.is_set() || was_paused)
                     .ok_or_else(|| Status::invalid_argument(remedy))?
             }
             (LimitChange::Pause, old) => old.unwrap_or(target).with_pause(true),
@@ -205,7 +232,9 @@ impl HubView {
                     self.name
                 )));
             }
-        })
+        };
+        let stays_paused = was_paused && !matches!(change, LimitChange::Resume);
+        Ok(if stays_paused { limit.with_pause(true) } else { limit })
     }
 
     /// Says what lifting a limit would remove and keep.
@@ -235,20 +264,15 @@ impl Api {
         change: LimitChange,
     ) -> Result<Vec<String>, Status> {
         let old = self.stored_limit(hub.id, &target).await?;
-        let was_paused = old.as_ref().is_some_and(own::Limit::is_paused);
         let lifted = old.as_ref().filter(|_| matches!(change, LimitChange::Lift));
         let mut warnings = lifted.map(lift_notes).unwrap_or_default();
         let limit = hub.changed_limit(target, &change, old)?;
-        let ends_pause = was_paused && !limit.is_paused() && matches!(change, LimitChange::Set(_));
-        warnings.extend(ends_pause.then(|| {
-            format!(
-                "the pause of {} has ended, so its work starts again; paused=true keeps a pause",
-                excerpt(&limit.name)
-            )
-        }));
         let all = match change {
-            LimitChange::SetPaused(_) => self.store_limit(&hub.name, limit.clone()).await?,
-            _ => self.set_limit(&hub.name, limit.clone()).await?,
+            // The number 0 is a pause, and must not replace the number for the resume.
+            LimitChange::Set(it) if it.concurrent == Some(0) => {
+                self.set_limit(&hub.name, limit.clone()).await?
+            }
+            _ => self.store_limit(&hub.name, limit.clone()).await?,
         };
         let changed =
             all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));

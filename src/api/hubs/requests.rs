@@ -218,7 +218,7 @@ impl Api {
         let mut warnings =
             Box::pin(self.view(name, false).await?.misspelt_entities(&change.values)).await;
         if has_handlers {
-            warnings.extend(Api::check_handlers(settings, &mut change.values)?);
+            Api::check_handlers(settings, &mut change.values)?;
             warnings.extend(
                 Box::pin(self.view(name, false).await?.misspelt_handlers(&change.values)).await,
             );

@@ -13,7 +13,7 @@ use crate::api::Api;
 use crate::engine::state::Hold;
 use crate::engine::{HubId, InstanceKey, InstanceRecord, read};
 use crate::partition::state_machine::EngineView;
-use crate::policy::{failures, hub_settings};
+use crate::policy::failures;
 
 /// A hold wakes no waiting call, so each one looks for it at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,7 +37,7 @@ impl Api {
         }
         let (dispatch, mut tried) = (&self.0.dispatch, BTreeSet::new());
         loop {
-            for at in self.held_by_setting(awaited.hub) {
+            for at in self.held_instances(awaited.hub) {
                 if !self.line_from(&at).any(|id| id == awaited.instance) {
                     continue;
                 }
@@ -53,13 +53,7 @@ impl Api {
         }
     }
 
-    /// Returns the held orchestrations, if their task hub has the setting `hold-on`.
-    fn held_by_setting(&self, hub: HubId) -> Vec<InstanceKey> {
-        let name = self.0.dispatch.hub_name(hub);
-        let record = self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &name));
-        if record.is_none_or(|it| hub_settings::hold_on(&it).is_empty()) {
-            return Vec::new();
-        }
+    fn held_instances(&self, hub: HubId) -> Vec<InstanceKey> {
         let partitions = self.0.partitions.all().iter();
         let held = partitions.filter_map(|it| {
             it.try_read_stale(|rows| read::held_instances(&EngineView(rows), hub, HELD_MAX))

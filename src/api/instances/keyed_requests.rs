@@ -10,7 +10,7 @@ use ring::digest::{SHA256, digest};
 use tonic::Status;
 
 use crate::api::{Api, status};
-use crate::engine::command::{CallEntity, Feature, Keyed, RequestKey, SendEvent};
+use crate::engine::command::{CallEntity, Keyed, RequestKey, SendEvent};
 use crate::engine::state::KeyKind;
 use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 use crate::input::json_value;

@@ -1,5 +1,5 @@
-//! Lists of orchestrations: `QueryInstances` (contract section 2.9), `ListInstanceIds` (contract section 2.10), and
-//! `ListInstances`, which Durahub adds to the protocol for its command line.
+//! Lists of orchestrations: `QueryInstances` (contract section 2.9), and `ListInstances`, which
+//! Durahub adds to the protocol for its command line.
 
 use std::collections::BTreeMap;
 
@@ -120,6 +120,7 @@ impl Api {
         let query = request.query.unwrap_or_default();
         let count = page_size("query.maxInstanceCount", query.max_instance_count)?;
         let prefix = query.instance_id_prefix.map_or_else(String::new, String::from);
+        Api::check_prefix("query.instanceIdPrefix", &prefix)?;
         let list = ListFilter {
             hub,
             order: if prefix.is_empty() { ListOrder::Created } else { ListOrder::Id }.into(),
@@ -180,33 +181,6 @@ impl Api {
             next_after: PageToken::encode_next(token_order, page.next).unwrap_or_default(),
             newest_filter_field: NEWEST_FILTER_FIELD,
             notes,
-        }))
-    }
-
-    /// Returns a page with the ids of ended orchestrations, in the order in which they ended (R2.83).
-    pub(crate) async fn list_ids(
-        &self,
-        hub: HubId,
-        request: wire::ListInstanceIdsRequest,
-        reservation: &RequestReservation,
-    ) -> Result<Response<wire::ListInstanceIdsResponse>, Status> {
-        let count = page_size("pageSize", request.page_size)?;
-        let list = ListFilter {
-            hub,
-            order: ListOrder::Ended.into(),
-            statuses: statuses("runtimeStatus", &request.runtime_status)?,
-            from: request.completed_time_from.as_ref().map(nanos),
-            before: request.completed_time_to.as_ref().map(nanos),
-            ..Default::default()
-        };
-        let order = list.order;
-        let after = PageToken::parse("lastInstanceKey", request.last_instance_key.as_ref(), order)?;
-        let reserved = self.reserve_response(reservation).await?;
-        let page =
-            self.read_page(ListInstances { list, ..Default::default() }, after, count).await?;
-        Ok(reserved.respond(wire::ListInstanceIdsResponse {
-            instance_ids: page.entries,
-            last_instance_key: PageToken::encode_next(order, page.next).map(Text::from),
         }))
     }
 
@@ -299,6 +273,7 @@ pub(crate) fn statuses(field: &str, numbers: &[i32]) -> Result<Vec<i32>, Status>
 
 /// Reads all fields of a filter but its query. They select one index, so a range of ends excludes a prefix of ids, for example.
 fn conditions_in_fields(hub: HubId, filter: &own::InstanceFilter) -> Result<ListFilter, Status> {
+    Api::check_prefix("filter.id_prefix", &filter.id_prefix)?;
     let is_by_end = filter.ended_from.or(filter.ended_to).is_some();
     let is_by_creation = filter.created_from.or(filter.created_to).is_some();
     let is_by_id = !filter.id_prefix.is_empty();

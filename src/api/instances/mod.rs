@@ -10,6 +10,7 @@
 //! - [`view`], [`history`], [`steps`], [`waiting_reasons`]: one orchestration, what it has done, and what it waits for.
 
 pub(crate) mod answers;
+mod ended_ids;
 pub(crate) mod filter;
 pub(crate) mod held_waits;
 pub(crate) mod history;

@@ -7,7 +7,7 @@ use tonic::{Response, Status};
 use super::keyed_requests::with_key;
 use crate::admission::throttle::{RequestReservation, ResponseReservation};
 use crate::api::{Api, open_partition, status};
-use crate::engine::command::{RaiseEvent, RequestKey, Resume, Start, Suspend, Terminate};
+use crate::engine::command::{Feature, RaiseEvent, RequestKey, Resume, Start, Suspend, Terminate};
 use crate::engine::read::{GetState, StateAnswer};
 use crate::engine::state::is_entity;
 use crate::engine::{Command, HubId, InstanceKey, Reply};
@@ -18,6 +18,7 @@ impl Api {
         hub: HubId,
         mut request: wire::CreateInstanceRequest,
         key: Option<RequestKey>,
+        is_retry: bool,
     ) -> Result<wire::CreateInstanceResponse, Status> {
         if request.instance_id.is_empty() {
             request.instance_id = self.new_id();
@@ -26,7 +27,10 @@ impl Api {
         self.check_repeating_start(hub, &request).await?;
         let instance = request.instance_id.clone();
         let is_repeatable = request.execution_id.is_some();
-        let command = Command::Start(Start { hub, request, is_repeatable, ..Default::default() });
+        // A key shows for certain whether an earlier attempt has arrived.
+        let is_retry = is_retry && key.is_none() && self.supports(Feature::RetriedStarts);
+        let start = Start { hub, request, is_repeatable, is_retry, ..Default::default() };
+        let command = Command::Start(start);
         match self.propose(hub, &instance, with_key(hub, &instance, command, key)).await? {
             Reply::Started { instance } => {
                 Ok(wire::CreateInstanceResponse { instance_id: instance })

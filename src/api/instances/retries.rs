@@ -142,7 +142,8 @@ impl Api {
         }
         let (pattern, partitions) = (name.to_lowercase(), self.0.partitions.all());
         let sent = partitions.iter().map(|it| end_pauses(it, hub, NamePattern(&pattern)));
-        let count = try_join_all(sent).await?.into_iter().sum();
+        let retried: u64 = try_join_all(sent).await?.into_iter().sum();
+        let count = retried + self.0.dispatch.leaders().resend_returned(hub, &pattern).await;
         let hub = self.0.dispatch.hub_name(hub);
         tracing::info!(%hub, name, count, "an operator has ended the backoff of retried activities");
         Ok(count)

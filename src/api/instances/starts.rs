@@ -131,7 +131,13 @@ pub(crate) async fn start(
     // The instance keeps the execution id of a repeatable start, so that a wait can recognize it.
     let execution_id = api.new_id();
     request.execution_id = Some(execution_id.as_str().into());
-    let start = Start { hub: hub.id, request, is_repeatable: true, value_hash: content.clone() };
+    let start = Start {
+        hub: hub.id,
+        request,
+        is_repeatable: true,
+        value_hash: content.clone(),
+        is_retry: false,
+    };
     let key = key.map(|key| api.stored_key(key.for_start(), content.clone(), Bytes::new));
     let command = with_key(hub.id, &id, Command::Start(start), key.clone());
     let is_repeated = match api.submit(hub.id, &id, command).await? {

@@ -16,7 +16,7 @@ use crate::api::actions::SUSPENSION_NOTE;
 use crate::api::model::{Action, Ending, Hold, HubView, ServerRetries};
 use crate::api::{Api, read_partition};
 use crate::clock;
-use crate::dispatch::queue::COPIES_MAX;
+use crate::dispatch::queue::{COPIES_MAX, RETURNS_MAX};
 use crate::engine::read::{
     GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
     short_error_type,
@@ -509,6 +509,10 @@ fn isolation_text(state: &ItemState, is_entity: bool) -> Option<String> {
             }
             text + " See docs/workers.md#an-item-ends-its-worker."
         }
+        Isolation::Returned => format!(
+            "Each worker that handles it has given it back {RETURNS_MAX} times, and each try may have had its effect. It waits \
+             for a new worker or a resend. See docs/workers.md#an-activity-comes-back."
+        ),
         Isolation::TooManyCopies => format!(
             "It hangs: each worker that handles it has {COPIES_MAX} unanswered copies. Only a new worker gets another one."
         ),

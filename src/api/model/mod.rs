@@ -54,6 +54,7 @@ pub(crate) use super::workers::view::*;
 pub(crate) use crate::api::actions::Action;
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
 pub(crate) use crate::engine::repair::is_nondeterminism;
+pub(crate) use crate::engine::state::HANDLER_TAG;
 pub(crate) use crate::engine::state::SkipReason;
 pub(crate) use crate::partition::reader::allow_stale_reads;
 pub(crate) use cluster::*;

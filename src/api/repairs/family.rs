@@ -11,7 +11,7 @@ use crate::api::actions::FamilyOptions;
 use crate::api::model::{HubView, RepairReport};
 use crate::api::status::from_rejection;
 use crate::api::{Api, read_partition};
-use crate::engine::command::{Feature, RepairFamily, RepairOptions};
+use crate::engine::command::{RepairFamily, RepairOptions};
 use crate::engine::repair::{Family, FamilyPlan, FamilyRequest, GetDiagnosis, Treatment};
 use crate::engine::state::SkipReason;
 use crate::engine::{Command, Rejection};

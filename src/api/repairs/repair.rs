@@ -11,7 +11,7 @@ use tonic::Status;
 use super::advice::{self, Attempt};
 use crate::api::status::{from_cluster_error, from_rejection};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{ControlStep, Feature, Repair, RepairOptions, Revision, StepResult};
+use crate::engine::command::{ControlStep, Repair, RepairOptions, Revision, StepResult};
 use crate::engine::repair::{GetRepair, Preview, PreviewRefusal, StepEffect, StepRef, UndoneBy};
 use crate::engine::state::SkipReason;
 use crate::engine::state::message::ParentRef;

@@ -6,7 +6,7 @@ use tonic::Status;
 use super::advice::{self, Attempt};
 use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{RepairOptions, Restart, Start};
+use crate::engine::command::{Feature, RepairOptions, Restart, Start};
 use crate::engine::functions::SOURCE_TAG;
 use crate::engine::read::GetState;
 use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
@@ -34,6 +34,7 @@ impl Api {
         &self,
         hub: HubId,
         request: wire::RestartInstanceRequest,
+        is_retry: bool,
     ) -> Result<wire::RestartInstanceResponse, Status> {
         let wire::RestartInstanceRequest {
             instance_id,
@@ -59,7 +60,8 @@ impl Api {
             )
         } else {
             let instance = instance_id.clone();
-            (instance.clone(), Command::Restart(Restart { hub, instance }))
+            let is_retry = is_retry && self.supports(Feature::RetriedStarts);
+            (instance.clone(), Command::Restart(Restart { hub, instance, is_retry }))
         };
         match self.propose(hub, &target, command).await? {
             Reply::Started { instance } => {

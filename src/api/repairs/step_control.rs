@@ -16,7 +16,7 @@ use crate::api::model::{
 };
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
+use crate::engine::command::{self, ControlStep, StepControl, StepResult, TaskId};
 use crate::engine::read::{FindQueuedEvents, QueuedEvent};
 use crate::engine::repair::GetNextAttempts;
 use crate::input::choice::{deserialize_by_name, one_of};

@@ -1,4 +1,4 @@
-//! Finds the schedules that have skipped or missed runs, for the banners of the dashboard.
+//! Finds the schedules that have skipped, missed or delayed runs, for the banners of the dashboard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +42,9 @@ impl HubView {
             let schedules = read_partition(partition, query).await?.schedules;
             let is_last_page = schedules.len() < PAGE_SIZE as usize;
             after = schedules.last().map(|it| it.name.clone()).unwrap_or_default();
-            for schedule in schedules {
-                if let Some(gap) = schedule.gap.filter(|gap| gap.needs_attention(self.api.now())) {
+            for mut schedule in schedules {
+                schedule.choose_gap(self.api.now());
+                if let Some(gap) = schedule.gap {
                     gaps.push((schedule.name, ScheduleGap::from(gap)));
                 }
             }

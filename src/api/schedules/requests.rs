@@ -1,5 +1,7 @@
 //! Operations on the schedules that the server runs.
 
+use std::collections::BTreeSet;
+
 use durahub_proto::own::{self, Overlap};
 use durahub_proto::wire;
 use futures::future::try_join_all;
@@ -11,7 +13,7 @@ use crate::api::pages::{PAGE_MAX, own_page_size};
 use crate::api::{Api, SEND_LIMIT, read_partition, status};
 use crate::engine::calendar::Calendar;
 use crate::engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
-use crate::engine::read::{GetSchedules, excerpt};
+use crate::engine::read::{GetSchedules, TreeNodeRef, excerpt};
 use crate::engine::state::{PlannedRun, WAITING_RUNS_MAX};
 use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
 use crate::input::cron;
@@ -125,7 +127,7 @@ impl Api {
         let found = read_partition(self.0.partitions.of(hub, name), query).await?.schedules.pop();
         let mut schedule = found.ok_or_else(|| no_schedule(name))?;
         self.add_next_times(&mut schedule, SHOWN_TIMES);
-        schedule.gap.take_if(|gap| !gap.needs_attention(self.now()));
+        schedule.choose_gap(self.now());
         Ok(schedule)
     }
 
@@ -166,7 +168,7 @@ impl Api {
                 break;
             }
             self.add_next_times(&mut schedule, 1);
-            schedule.gap.take_if(|gap| !gap.needs_attention(self.now()));
+            schedule.choose_gap(self.now());
             page.schedules.push(schedule);
         }
         Ok(page)
@@ -230,7 +232,26 @@ impl Api {
             )));
         }
         let overlap = Some(if at_once { Overlap::Allow } else { Overlap::Wait }.into());
-        self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await
+        let planned = runs.len() as u32;
+        let runs = self.without_existing(hub, &name, runs).await?;
+        let added =
+            self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await?;
+        let existing = planned - added.started - added.waiting - added.skipped;
+        Ok(own::AddedRuns { existing, ..added })
+    }
+
+    /// Removes the runs whose orchestrations exist. They would start nothing, but the schedule would learn that only later.
+    async fn without_existing(
+        &self,
+        hub: HubId,
+        name: &str,
+        mut runs: Vec<PlannedRun>,
+    ) -> Result<Vec<PlannedRun>, Status> {
+        let ids = runs.iter().map(|run| TreeNodeRef::root(run.instance_id(name))).collect();
+        let found = self.read_tree_nodes(hub, ids).await?;
+        let existing: BTreeSet<_> = found.into_iter().map(|it| it.target.instance).collect();
+        runs.retain(|run| !existing.contains(&run.instance_id(name)));
+        Ok(runs)
     }
 
     async fn add_runs(&self, command: AddRuns) -> Result<own::AddedRuns, Status> {
@@ -242,7 +263,7 @@ impl Api {
             .await?
         {
             Reply::Runs { started, waiting, skipped } => {
-                Ok(own::AddedRuns { started, waiting, skipped, instance_id })
+                Ok(own::AddedRuns { started, waiting, skipped, instance_id, existing: 0 })
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
         }

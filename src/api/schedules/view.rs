@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::api::Api;
 use crate::api::model::{HubView, InstanceStatus, Items, Time};
+use crate::api::status::unless_missing;
 use crate::engine::calendar::Calendar;
 use crate::input::choice::deserialize_by_name;
 use crate::input::{cron, payload};
@@ -51,7 +52,7 @@ pub(crate) struct ScheduleSettings {
     pub(crate) tags: BTreeMap<String, String>,
 }
 
-/// The rule for a run whose previous run has not ended. The default of a schedule is `skip`.
+/// The rule for a run whose previous run has not ended. Without it, a stored schedule keeps its rule, and a new one gets `wait`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Overlap {
@@ -101,7 +102,7 @@ pub(crate) struct ServerSchedule {
     pub(crate) gap: Option<ScheduleGap>,
 }
 
-/// Planned times in a row that got no run. A gap is long if it leaves the schedule without a new run for 15 minutes.
+/// Planned times in a row that got no run, or whose runs still wait. A gap is long if it leaves the schedule without a new run for 15 minutes.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ScheduleGap {
@@ -109,13 +110,15 @@ pub(crate) struct ScheduleGap {
     pub(crate) skipped: u64,
     /// Number of the times for which the server was too late.
     pub(crate) missed: u64,
+    /// Number of the runs that are not lost, but wait for the previous run.
+    pub(crate) waiting: u64,
     /// The first of these planned times.
     pub(crate) since: Time,
     /// When the server has last skipped or missed one of them.
     pub(crate) last_at: Time,
     /// True until the next run starts, or the schedule has no further time.
     pub(crate) is_open: bool,
-    /// The run that had not ended. Null if no time was skipped.
+    /// The run that had not ended. Null if no time was skipped and no run waits.
     pub(crate) blocking_instance_id: Option<String>,
     /// For example, `skipped 2 runs`.
     #[serde(skip)]
@@ -128,6 +131,7 @@ impl From<own::ScheduleGap> for ScheduleGap {
             summary: gap.summary(),
             skipped: gap.skipped,
             missed: gap.missed,
+            waiting: gap.waiting,
             since: Time(gap.since),
             last_at: Time(gap.last),
             is_open: gap.is_open,
@@ -189,6 +193,8 @@ pub(crate) struct AddedRuns {
     pub(crate) started: u32,
     pub(crate) waiting: u32,
     pub(crate) skipped: u32,
+    /// The planned times of a backfill that have a run already.
+    pub(crate) existing: u32,
     /// Id of the first run.
     pub(crate) instance_id: Option<String>,
 }
@@ -279,7 +285,11 @@ impl Api {
     ) -> Result<AddedRuns, Status> {
         let mut runs = own::AddedRuns::default();
         match change {
-            ServerScheduleChange::Put { settings, revision } => {
+            ServerScheduleChange::Put { mut settings, revision } => {
+                if settings.overlap.is_none() {
+                    let stored = unless_missing(hub.server_schedule(&name).await)?;
+                    settings.overlap = stored.and_then(|it| it.settings.overlap);
+                }
                 let spec = Some((*settings).into());
                 let request = own::PutScheduleRequest { name, spec, revision, is_paused: false };
                 self.put_schedule(hub.id, request).await?;
@@ -302,11 +312,12 @@ impl Api {
                 runs = self.backfill_schedule(hub.id, request).await?;
             }
         }
-        let own::AddedRuns { started, waiting, skipped, instance_id } = runs;
+        let own::AddedRuns { started, waiting, skipped, existing, instance_id } = runs;
         Ok(AddedRuns {
             started,
             waiting,
             skipped,
+            existing,
             instance_id: Some(instance_id).filter(|id| !id.is_empty()),
         })
     }
@@ -321,7 +332,9 @@ impl From<ScheduleSettings> for own::ScheduleSpec {
             jitter_seconds: settings.jitter_seconds.unwrap_or(0),
             first: settings.first_at.map(|time| time.0),
             last: settings.last_at.map(|time| time.0),
-            overlap: settings.overlap.unwrap_or(Overlap::Skip) as i32,
+            overlap: settings
+                .overlap
+                .map_or(own::Overlap::FOR_NEW_SCHEDULES as i32, |it| it as i32),
             catch_up_seconds: settings.catch_up_seconds,
             orchestration: settings.orchestration,
             version: settings.version.filter(|version| !version.is_empty()),

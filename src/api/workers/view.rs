@@ -13,8 +13,8 @@ use utoipa::ToSchema;
 use super::list::merge;
 use crate::api::model::{HubView, Instance, MINUTE, Point, Time, excerpt, similar_name};
 use crate::dispatch::filter_advice;
-use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::dispatch::requests::worker_reports::NAMES_MAX;
+use crate::policy::refusals::refused_kind;
 
 /// Time for which all pages share one report.
 const LIFETIME: Duration = Duration::from_millis(250);
@@ -168,7 +168,8 @@ impl HubReport {
         let own = instance.failure.as_ref().map(|it| {
             (
                 instance.name.as_str(),
-                is_refusal(&it.error_type, it.error_message.as_deref().unwrap_or_default()),
+                refused_kind(&it.error_type, it.error_message.as_deref().unwrap_or_default())
+                    .is_some(),
             )
         });
         let (name, _) = failed_step.into_iter().chain(own).find(|(_, is_refused)| *is_refused)?;

@@ -50,7 +50,10 @@ impl Input {
                 .because(ErrorReason::InvalidRequest)
                 .into());
         }
-        payload::warning(&name, &text).inspect(|warning| output::note(warning));
+        if let Some(problem) = payload::problem(&name, &text).filter(|_| !self.raw) {
+            let text = format!("{problem}; correct the file, or add --raw to send it as it is");
+            return Err(Failure::new(Reason::Usage, text).into());
+        }
         Ok(Some(text.into()))
     }
 }

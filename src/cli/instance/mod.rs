@@ -12,7 +12,7 @@
 //! - [`history`]: the events of an instance.
 //!
 //! The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`. The command
-//! refuses an `--input` that is not JSON. For `--input-file` it only warns, because a worker can also use another format.
+//! refuses a payload that is not JSON. A worker can also use another format, so `--input-file` takes any text with `--raw`.
 
 mod change;
 mod family;
@@ -160,9 +160,12 @@ pub(super) struct Input {
     /// Payload as JSON. A text needs quotation marks, such as '"Ann"'.
     #[arg(long, value_name = "JSON", value_parser = parse_json)]
     input: Option<String>,
-    /// File that contains the payload, in UTF-8 or UTF-16. Use - for standard input.
+    /// File that contains the payload as JSON, in UTF-8 or UTF-16. Use - for standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "input")]
     input_file: Option<PathBuf>,
+    /// Send the text of --input-file even if it is not JSON. Most SDKs cannot read such a payload.
+    #[arg(long, requires = "input_file", conflicts_with = "input")]
+    raw: bool,
 }
 
 /// Argument for the time limit of a wait.
@@ -203,8 +206,8 @@ pub(super) struct StartArgs {
     /// Tag of the instance. Repeat the option for several tags.
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
-    /// Replace an existing instance with the same id if it has one of these statuses. The history of the old instance is
-    /// deleted. If you name pending, running or suspended, a terminated instance is replaced too. Without this option, an
+    /// Replace an existing instance with the same id if it has one of these statuses. Unless it has completed, it stays
+    /// readable as an earlier execution. If you name pending, running or suspended, a terminated instance is replaced too. Without this option, an
     /// existing instance is never replaced.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
     replace: Vec<StatusName>,

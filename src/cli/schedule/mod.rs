@@ -19,7 +19,7 @@ use crate::input::cron;
 
 const EXAMPLES: &str = r#"Examples:
   durahub schedule create nightly --cron "0 3 * * mon-fri" --zone Europe/Berlin --start report --input '{"days":1}'
-  durahub schedule create poll --every 10m --jitter 30s --overlap wait --start fetch"#;
+  durahub schedule create poll --every 10m --jitter 30s --overlap skip --start fetch"#;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ScheduleCommand {
@@ -114,7 +114,9 @@ pub(super) async fn run(
     let mut rpc = ScheduleServiceClient::new(server.connect(Some(task_hub)).await?);
     let schedule = match command {
         ScheduleCommand::Create { name, settings, paused } => {
-            let spec = Some(settings.apply(own::ScheduleSpec::default())?);
+            let overlap = Overlap::FOR_NEW_SCHEDULES.into();
+            let names_overlap = settings.names_overlap();
+            let spec = Some(settings.apply(own::ScheduleSpec { overlap, ..Default::default() })?);
             let request = own::PutScheduleRequest {
                 name: name.clone(),
                 spec: spec.clone(),
@@ -124,9 +126,14 @@ pub(super) async fn run(
             match rpc.put_schedule(request).await {
                 Err(status) if server.idempotent && status.code() == Code::AlreadyExists => {
                     let old = rpc.get_schedule(own::ScheduleName { name }).await;
-                    let wanted = spec.and_then(|spec| cron::normalize(spec).ok());
-                    Failure::from(status)
-                        .unless(old.as_ref().is_ok_and(|old| old.get_ref().spec == wanted))?;
+                    let stored = old.as_ref().ok().and_then(|old| old.get_ref().spec.as_ref());
+                    let mut wanted = spec.and_then(|spec| cron::normalize(spec).ok());
+                    if let (Some(wanted), Some(stored), false) =
+                        (&mut wanted, stored, names_overlap)
+                    {
+                        wanted.overlap = stored.overlap;
+                    }
+                    Failure::from(status).unless(stored.is_some() && stored == wanted.as_ref())?;
                     old
                 }
                 created => created,
@@ -180,7 +187,11 @@ pub(super) async fn run(
                 at_once,
             };
             let runs = rpc.backfill_schedule(request).await.map_err(Failure::from)?.into_inner();
-            let text = format!("runs started: {}; runs that wait: {}", runs.started, runs.waiting);
+            let mut text =
+                format!("runs started: {}; runs that wait: {}", runs.started, runs.waiting);
+            if runs.existing > 0 {
+                text += &format!("; times that have a run already: {}", runs.existing);
+            }
             return print_runs(
                 format,
                 &runs,
@@ -205,19 +216,21 @@ pub(super) async fn run(
     show::print_schedule(format, &schedule)
 }
 
-/// Prints `text`, or fails with the message `unchanged` if no run was added.
+/// Prints `text`, or fails with the message `unchanged` if the request has no run.
 fn print_runs(
     format: Output,
     runs: &own::AddedRuns,
     text: &str,
     unchanged: &str,
 ) -> anyhow::Result<()> {
-    let own::AddedRuns { started, waiting, instance_id, .. } = runs;
+    let own::AddedRuns { started, waiting, existing, instance_id, .. } = runs;
     match format {
-        _ if started + waiting == 0 => Err(Failure::new(Reason::Unchanged, unchanged).into()),
+        _ if started + waiting + existing == 0 => {
+            Err(Failure::new(Reason::Unchanged, unchanged).into())
+        }
         Output::Table => output::print(&format!("{text}\n")),
         Output::Json => output::print_json(
-            &json!({ "started": started, "waiting": waiting, "instanceId": instance_id }),
+            &json!({ "started": started, "waiting": waiting, "existing": existing, "instanceId": instance_id }),
         ),
     }
 }

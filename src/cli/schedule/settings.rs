@@ -43,8 +43,8 @@ pub(in crate::cli) struct Settings {
     /// Tag of each run. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_tag)]
     tag: Vec<(String, String)>,
-    /// The rule for a run whose previous run has not ended. skip (the default): the new run does not start. wait: it starts
-    /// after the previous run. allow: both run. terminate: the server terminates the previous run first.
+    /// The rule for a run whose previous run has not ended. wait (the default): the new run starts afterwards. skip: it does
+    /// not start. allow: both run. terminate: the server terminates the previous run first.
     #[arg(long, value_parser = overlap_parser())]
     overlap: Option<Overlap>,
     /// After an outage, make up for the planned times that are at most this old. Default: 1h.
@@ -62,6 +62,10 @@ pub(in crate::cli) struct Settings {
 }
 
 impl Settings {
+    pub(super) fn names_overlap(&self) -> bool {
+        self.overlap.is_some()
+    }
+
     pub(super) fn apply(self, old: ScheduleSpec) -> anyhow::Result<ScheduleSpec> {
         let has_times = !self.cron.is_empty() || !self.every.is_empty();
         // Intervals count from the first time, and a fraction of a second would appear in each instance id.

@@ -138,6 +138,7 @@ fn to_json(schedule: &Schedule) -> Value {
         json!({
             "skipped": gap.skipped,
             "missed": gap.missed,
+            "waiting": gap.waiting,
             "since": utc(gap.since),
             "lastAt": utc(gap.last),
             "isOpen": gap.is_open,

@@ -25,7 +25,7 @@ async fn list_limits(request: ApiRequest) -> Answer<Items<Limit>> {
 
 /// Creates a limit, or replaces all its numbers.
 ///
-/// This ends a pause, unless the query has `paused=true`.
+/// A pause stays until a resume. With `paused=true`, this also pauses the work.
 #[utoipa::path(put, path = "/hubs/{hub}/limits/{kind}/{name}", tag = "Limits",
     params(("perTag", Query), ("paused", Query)), request_body = LimitSettings, responses((status = 204)))]
 async fn put_limit(request: ApiRequest) -> Result<StatusCode, Problem> {
@@ -35,7 +35,7 @@ async fn put_limit(request: ApiRequest) -> Result<StatusCode, Problem> {
 
 /// Lifts a limit.
 ///
-/// `once: true` stays. To remove it too, set it to false first.
+/// A pause stays until a resume. `once: true` stays as well. To remove it too, set it to false first.
 #[utoipa::path(delete, path = "/hubs/{hub}/limits/{kind}/{name}", tag = "Limits",
     params(("perTag", Query)), responses((status = 204)))]
 async fn delete_limit(request: ApiRequest) -> Result<StatusCode, Problem> {

@@ -38,10 +38,8 @@ async fn holds_and_kept_generations_work_beside_the_previous_version() {
     until_time(CLUSTER_LIMIT, "all are held", async || count(&cluster, "held:yes") == 12).await;
     expect(&cluster, 0, "hub set default --hold-on bugs --keep-generations 2");
     let is_shown = async |text| expect(&cluster, 0, "hub health").contains(text);
-    until_time(CLUSTER_LIMIT, "the holds are shown", || {
-        is_shown("12 held by NonDeterminismError")
-    })
-    .await;
+    until_time(CLUSTER_LIMIT, "the holds are shown", || is_shown("12 held by NonDeterminismError"))
+        .await;
 
     client.start("new", "Plan", "KeyError").await;
     until_time(CLUSTER_LIMIT, "the bug is held", || is_shown("1 held by KeyError")).await;

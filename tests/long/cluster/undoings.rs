@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use durahub::engine::command::COMMAND_SET;
 use harness::actions::{complete, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
@@ -11,7 +10,6 @@ use harness::wait::until_time;
 use harness::{Program, WorkerOptions};
 use serde_json::Value;
 
-use super::command_sets::wait_for_confirmed_set;
 use super::retries::durahub;
 
 /// The bank refuses payments and refunds alike. No worker has the activity `mail`.

@@ -1,12 +1,13 @@
 //! Compares a task hub with its file, applies the file, and exports it.
 
 use durahub_proto::{ErrorReason, own, wire};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::entries::{self, Entries, EntryName, Section};
 use super::plan::{Plan, Report};
-use super::{deletions, read};
+use super::{deletions, omissions, read};
 use crate::api::hubs::requests::{check_hub_name, hub_response};
+use crate::api::status::unless_missing;
 use crate::api::{Api, stopping_status};
 use crate::engine::command::SetLimit;
 use crate::engine::state::{HubRecord, LIMITS_MAX};
@@ -98,6 +99,7 @@ impl Api {
             }
             None => Default::default(),
         };
+        omissions::complete(&mut new, &old).map_err(Status::invalid_argument)?;
         // Without `--prune`, an entry that the file lacks stays, and so it counts towards the limits.
         let mut not_in_file = Vec::new();
         for (at, entry) in &old {
@@ -126,8 +128,8 @@ impl Api {
         let defaults = self.0.settings.policy.get().retention;
         let mut deletions =
             deletions::between(&entries::settings_of(old), &entries::settings_of(new), defaults);
-        // The first rules of an unused task hub need no consent.
-        if is_new || (!deletions.is_empty() && old.is_empty() && self.has_no_data(name).await?) {
+        // An empty task hub has nothing to lose.
+        if is_new || (!deletions.is_empty() && self.has_no_data(name).await?) {
             deletions.clear();
         }
         plan.report = Report { task_hub: name.to_owned(), is_new, deletions, ..plan.report };
@@ -238,14 +240,6 @@ impl Api {
             }
         }
         Ok(warnings)
-    }
-}
-
-/// An app can delete its schedule at any time.
-fn unless_missing<T>(result: Result<T, Status>) -> Result<Option<T>, Status> {
-    match result {
-        Err(status) if status.code() == Code::NotFound => Ok(None),
-        result => result.map(Some),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The configuration of a task hub, grouped as in its file. It has no pauses and no freeze.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use durahub_proto::own::{self, WorkKind};
@@ -93,6 +93,8 @@ pub(super) struct Entry {
     /// By the tag of `per_tag`, which is empty for an ordinary limit.
     pub(super) limits: BTreeMap<String, own::Limit>,
     pub(super) schedule: Option<own::ScheduleSpec>,
+    /// The keys that a file has written. Empty in a stored entry.
+    pub(super) written_keys: BTreeSet<&'static str>,
 }
 
 impl Entry {

@@ -8,12 +8,14 @@ mod apply;
 mod deletions;
 mod entries;
 mod hints;
+mod omissions;
 mod options;
 mod plan;
 mod read;
 mod rules;
 mod schedule_options;
 mod schema;
+mod size;
 mod values;
 
 pub(crate) use super::requests::check_hub_name;

@@ -85,7 +85,7 @@ pub(super) static OPTIONS: LazyLock<Vec<FileOption>> = LazyLock::new(|| {
         Shape::Undoes,
         Place::Undoes,
         "true: the handlers are compensations, which undo steps, so an instance ends only after them. on_cancel or on_failure: \
-         only this handler is one",
+         only this handler is one. false: none is. A new handler needs this option",
     );
     add(
         Section::Rules(WorkKind::Entity),
@@ -149,8 +149,12 @@ impl FileOption {
                 let (marked, others): (Vec<_>, Vec<_>) = marks(entry, at)
                     .into_iter()
                     .partition(|(_, mark)| entry.settings.contains_key(mark));
-                let (key, _) = *marked.first()?;
-                Some(if others.is_empty() { true.into() } else { key.into() })
+                match (&marked[..], &others[..]) {
+                    ([], []) => None,
+                    ([], _) => Some(false.into()),
+                    (_, []) => Some(true.into()),
+                    ([(key, _), ..], _) => Some((*key).into()),
+                }
             }
             Place::Schedule(option) => (option.get)(entry.schedule.as_ref()?),
         }
@@ -251,6 +255,14 @@ pub(super) fn marks(entry: &Entry, at: &EntryName) -> Vec<(&'static str, String)
         .filter(|(_, rule)| entry.settings.get(rule).is_some_and(|it| handlers::names_handler(it)))
         .map(|(key, rule)| (key, handlers::mark_of(&rule)))
         .collect()
+}
+
+/// Whether an entry names a handler that its `old` form does not.
+pub(super) fn has_new_handler(at: &EntryName, new: &Entry, old: &Entry) -> bool {
+    marks(new, at).iter().any(|(_, mark)| {
+        let rule = handlers::marked_rule(mark).unwrap_or_default();
+        old.settings.get(rule) != new.settings.get(rule)
+    })
 }
 
 fn set_undoes(entry: &mut Entry, at: &EntryName, text: &str) -> Result<(), String> {

@@ -85,9 +85,11 @@ impl Plan {
             if old.settings.get(name) != new.settings.get(name) {
                 let value = new.settings.get(name).map_or(DEFAULT, String::as_str);
                 self.settings.insert(name.clone(), value.to_owned());
-                // A new handler would lose the mark of the old one.
-                let mark = handlers::mark_of(name);
-                self.settings.extend(new.settings.get(&mark).map(|it| (mark.clone(), it.clone())));
+                if handlers::split(name).is_some() && handlers::names_handler(value) {
+                    let mark = handlers::mark_of(name);
+                    let undoes = new.settings.get(&mark).map_or(handlers::NO, String::as_str);
+                    self.settings.insert(mark, undoes.to_owned());
+                }
             }
         }
         if old.schedule != new.schedule {

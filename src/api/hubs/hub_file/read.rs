@@ -7,16 +7,15 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
 
 use super::entries::{Entries, Entry, EntryName, Section};
-use super::hints;
 use super::options::{self, FileOption, PER_TAG, TASK_HUB};
 use super::values::{Shape, exact_text_of, is_same_key, texts_of};
+use super::{hints, size};
 use crate::api::Api;
 use crate::api::hubs::requests::check_hub_name;
 use crate::engine::read::excerpt;
 use crate::input::{choice, cron, duration, time};
 use crate::policy::limit_options::{NEVER, OFF};
 
-const FILE_BYTES: usize = 4 << 20;
 /// An error must fit into the headers of a response.
 const SHOWN_REMARKS: usize = 12;
 
@@ -71,12 +70,7 @@ fn with_plain_line_ends(text: &str) -> String {
 }
 
 fn parse(text: &str) -> Result<DeTable<'_>, String> {
-    if text.len() > FILE_BYTES {
-        return Err(format!(
-            "the file has {} bytes, the limit is {FILE_BYTES}; use fewer schedules, or smaller inputs",
-            text.len()
-        ));
-    }
+    size::check(text)?;
     let root = DeTable::parse(text).map(Spanned::into_inner).map_err(|error| {
         let line = line_at(text, error.span().map_or(0, |span| span.start));
         let message = error.message().replace('\n', ", ");
@@ -224,6 +218,7 @@ impl Reader<'_> {
         let mut entry = self.entries.remove(at).unwrap_or_default();
         for option in options::of(at.section) {
             let Some(item) = fields.get(option.key.as_str()) else { continue };
+            entry.written_keys.insert(&option.key);
             let tag = option.tag(per_tag);
             let old_limit = entry.limits.get(tag).cloned();
             if let Err(remedy) = self.read_option(option, &mut entry, at, tag, item) {

@@ -218,29 +218,27 @@ impl Api {
     }
 }
 
-/// After a wrong guess whether a handler is a compensation, a repair could charge twice. So if a name has a compensation, of its
-/// own or from a pattern, the user must say it for each new handler.
+/// After a wrong guess whether a handler is a compensation, a repair could charge twice. So the user must say it for each new one.
 fn check_undoes(
     old: &Entries,
     new: &Entry,
     at: &EntryName,
     typed: &[(&FileOption, &str)],
 ) -> Result<(), String> {
+    if !typed.iter().any(|(it, _)| it.key == UNDOES) {
+        return match options::has_new_handler(at, new, old.get(at).unwrap_or(&Entry::default())) {
+            true => Err(format!(
+                "--undoes: is missing; add --undoes if the handlers of {} undo steps, such as a refund does, \
+                 --undoes=on_cancel or --undoes=on_failure if one of them does, or --undoes=no",
+                at.name
+            )),
+            false => Ok(()),
+        };
+    }
     let is_mark = |setting: &String| handlers::marked_rule(setting).is_some();
     let marked = matching(old, at).into_iter().find(|(_, it)| it.settings.keys().any(is_mark));
-    let Some((pattern, _)) = marked else { return Ok(()) };
-    let own_handlers = options::marks(new, at);
-    let is_new = |(_, mark): &(&str, String)| {
-        let handler = handlers::marked_rule(mark).unwrap_or_default();
-        old.get(at).and_then(|it| it.settings.get(handler)) != new.settings.get(handler)
-    };
-    match typed.iter().any(|(it, _)| it.key == UNDOES) {
-        false if own_handlers.iter().any(is_new) => Err(format!(
-            "--undoes: is missing, because {} has a compensation handler; add --undoes if all handlers of {} are compensations, \
-             --undoes=on_cancel or --undoes=on_failure if one is, or --undoes=no",
-            pattern.name, at.name
-        )),
-        true if own_handlers.is_empty() && pattern != at => Err(format!(
+    match marked {
+        Some((pattern, _)) if pattern != at && options::marks(new, at).is_empty() => Err(format!(
             "--undoes: belongs to the handlers of {}; change it there, or give {} its own handlers",
             pattern.name, at.name
         )),
@@ -331,11 +329,7 @@ fn options_of(at: &EntryName, entry: &Entry) -> Vec<RuleOption> {
     let mut found = Vec::new();
     for tag in entry.tags() {
         for option in options::of(at.section) {
-            // A handler never has the mark of a pattern, which the list may show below.
-            let has_handler =
-                option.key == UNDOES && tag.is_empty() && !options::marks(entry, at).is_empty();
-            let value = option.get(entry, at, tag).or_else(|| has_handler.then(|| false.into()));
-            found.extend(value.map(|value| RuleOption {
+            found.extend(option.get(entry, at, tag).map(|value| RuleOption {
                 kind: options::target(at, tag).kind_name().to_owned(),
                 name: at.name.clone(),
                 per_tag: (!tag.is_empty()).then(|| tag.to_owned()),

@@ -10,6 +10,8 @@ use super::values::{Shape, exact_text_of, one_or_list, text_of, texts_of, to_jso
 use crate::input::time::TimeReader;
 use crate::input::{choice, duration, payload};
 
+pub(super) const OVERLAP: &str = "overlap";
+
 pub(super) struct ScheduleOption {
     pub(super) key: &'static str,
     pub(super) help: &'static str,
@@ -84,10 +86,10 @@ pub(super) const SCHEDULE_OPTIONS: &[ScheduleOption] = &[
         set: |spec, value| tags(value).map(|it| spec.tags = it),
     },
     ScheduleOption {
-        key: "overlap",
-        help: "The rule for a run whose previous run has not ended. Default: skip",
+        key: OVERLAP,
+        help: "The rule for a run whose previous run has not ended. Default: that of the stored schedule, or else wait",
         shape: Shape::Choice(&["skip", "wait", "allow", "terminate"]),
-        get: |spec| (spec.overlap() != Overlap::Skip).then(|| spec.overlap().name().into()),
+        get: |spec| Some(spec.overlap().name().into()),
         set: |spec, value| {
             choice::one_of(&text_of(value)?, &Overlap::ALL, Overlap::name)
                 .map(|it| spec.set_overlap(it))

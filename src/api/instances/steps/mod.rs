@@ -206,15 +206,20 @@ impl HubView {
             Some(wire::history_event::EventType::ExecutionCompleted(end)) => end,
             _ => Default::default(),
         };
-        // Each generation has its own input.
+        // Each generation has its own input, and a replaced run can have another name too.
         let first = self.read_events(run, 0).await?.into_iter().take(2);
-        let input = first
+        let start = first
             .filter_map(|it| wire::HistoryEvent::decode(it).ok()?.event_type)
             .find_map(|it| match it {
-                wire::history_event::EventType::ExecutionStarted(started) => started.input,
+                wire::history_event::EventType::ExecutionStarted(started) => Some(started),
                 _ => None,
             });
+        let (name, input) = match start {
+            Some(start) => (start.name, start.input),
+            None => (instance.name.clone(), None),
+        };
         Ok(Instance {
+            name,
             status: run.status,
             execution_id: run.execution_id.clone(),
             last_updated_at: run.ended_at.unwrap_or_default(),

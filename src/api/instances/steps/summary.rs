@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::api::model::{ServerRetries, StepAction, Time, excerpt};
-use crate::dispatch::reporting::unknown_names::is_refusal;
 use crate::engine::command::TaskId;
 use crate::engine::read::{RetriedActivity, UnawaitedActivity};
 use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
 use crate::engine::{EarlyEnd, EventExtension};
+use crate::policy::refusals::refused_kind;
 
 /// The event id of a step that is not in the history.
 const NO_EVENT: i32 = -1;
@@ -273,7 +273,7 @@ impl HistorySummary {
                     if failure.is_some() { StepState::Failed } else { StepState::Completed };
                 step.is_refused = failure
                     .as_ref()
-                    .is_some_and(|it| is_refusal(&it.error_type, &it.error_message));
+                    .is_some_and(|it| refused_kind(&it.error_type, &it.error_message).is_some());
                 step.error_type = failure.map(|failure| excerpt(&failure.error_type).to_owned());
                 (step.ended_at, step.output_bytes) = (Some(time), bytes);
                 step.last_event = Some(index);
