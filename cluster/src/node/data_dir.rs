@@ -491,7 +491,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("node"), r#"{"format": 11, "name": "x"}"#).unwrap();
         let error = open(dir.path()).unwrap_err();
-        assert!(matches!(error, StartError::NewerFormat { found: 10, known: 9, .. }), "{error}");
+        assert!(matches!(error, StartError::NewerFormat { found: 11, known: 10, .. }), "{error}");
     }
 
     #[test]

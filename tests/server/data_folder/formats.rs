@@ -249,11 +249,13 @@ async fn use_repair_commands(server: &TestServer) {
 
     let rules = json!({ "on-failure:Payout": "Reverse", "undoes:on-failure:Payout": "yes" });
     operate(server, "PATCH", "/settings", rules).await;
-    operate(server, "PUT", "/limits/activity/Pay", json!({ "retryForMilliseconds": -1 })).await;
+    operate(server, "PUT", "/limits/activity/Pay", json!({ "retryForMilliseconds": 3000 })).await;
     operate(server, "PUT", "/limits/orchestration/Payout", json!({ "once": true })).await;
     for id in ["repaired", "waived"] {
-        client.start(id, "Run", &format!("{id}-payout")).await;
-        client.wait_status(id, Failed).await;
+        // The run itself waits for the refund.
+        let payout = format!("{id}-payout");
+        client.start(id, "Run", &payout).await;
+        client.wait_status(&payout, Failed).await;
     }
     is_up.store(true, Ordering::Relaxed);
     operate(server, "POST", "/orchestrations/waived-payout/waive", Value::Null).await;
