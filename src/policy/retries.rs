@@ -3,7 +3,7 @@
 use durahub_proto::own::{Limit, WorkKind};
 use durahub_proto::wire::TaskFailureDetails;
 
-use crate::engine::functions::ACTIVITY_OF_HTTP_CHILD;
+use crate::engine::functions::{ACTIVITY_OF_HTTP_CHILD, HTTP_ACTIVITY};
 use crate::engine::state::{NamePattern, WorkLimits};
 
 /// .NET and JavaScript report an unknown name with these types, and mark it as not retriable. But the next deploy may bring
@@ -21,8 +21,10 @@ pub(crate) fn time_of(limits: &WorkLimits, name: &str) -> Option<i64> {
     let settings = limits.limits.iter().map(|it| &it.settings);
     let times = settings.filter_map(|it| Some((&it.name, it.retry_for_milliseconds?)));
     let (pattern, time) = NamePattern::choose(times, &name)?;
-    // A timer of the app does not end the retries in a child, so a payment could go out after the order has given up.
-    if name == ACTIVITY_OF_HTTP_CHILD && !NamePattern(pattern).is_exact() {
+    // Whoever writes `*` thinks of the app's own activities. A retry of these would repeat a POST whose answer was lost.
+    if [HTTP_ACTIVITY, ACTIVITY_OF_HTTP_CHILD].contains(&name.as_str())
+        && !NamePattern(pattern).is_exact()
+    {
         return None;
     }
     match time {
@@ -89,10 +91,11 @@ mod tests {
     }
 
     #[test]
-    fn only_its_exact_name_gives_retries_to_the_http_activity_of_a_child() {
+    fn only_its_exact_name_gives_retries_to_an_http_activity() {
         let patterns = limits(&[("*", Some(2), &[]), ("builtin*", Some(3), &[])]);
         assert_eq!(time_of(&patterns, "BuiltIn__HttpActivity"), None);
-        assert_eq!(time_of(&patterns, "BuiltIn::HttpActivity"), Some(3_000_000));
+        assert_eq!(time_of(&patterns, "BuiltIn::HttpActivity"), None);
+        assert_eq!(time_of(&patterns, "BuiltIn::Other"), Some(3_000_000));
         let exact = limits(&[("*", Some(2), &[]), ("builtin__httpactivity", Some(4), &[])]);
         assert_eq!(time_of(&exact, "BuiltIn__HttpActivity"), Some(4_000_000));
     }

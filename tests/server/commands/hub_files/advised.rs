@@ -34,9 +34,7 @@ async fn the_advised_file_applies_also_with_the_settings_in_its_comments() {
 
 #[test]
 fn the_files_of_the_examples_and_the_demo_extend_the_advised_one() {
-    let mut advised: toml::Table = advised_file(&[]).parse().unwrap();
-    // None of them is a Functions app.
-    advised["activities"].as_table_mut().unwrap().remove("BuiltIn::HttpActivity").unwrap();
+    let advised: toml::Table = advised_file(&[]).parse().unwrap();
     let examples = ["python", "typescript", "csharp", "java", "go", "shop", "chat", "agents"];
     let read = |path: String| std::fs::read_to_string(project(&path)).unwrap();
     let mut files = Vec::from(examples.map(|it| read(format!("examples/{it}/hub.toml"))));
