@@ -90,7 +90,7 @@ enum HubCommand {
     /// Run all activities with a name now that wait for their next attempt.
     ///
     /// After an outage, the backoff of a retried activity can be five minutes (hub rule --retry-for). This command ends
-    /// the backoff. Limits still apply. If no such activity waits, the exit code is 9.
+    /// the backoff. It also resends the activities that all workers have given back. Limits still apply. If no such activity waits, the exit code is 9.
     Resend(resend::ResendArgs),
     /// Make a task hub refuse changes and hand out no work, for example before its last backup.
     ///

@@ -426,7 +426,7 @@ fn opentelemetry_variables_are_checked_only_with_a_collector() {
 #[test]
 fn restart_is_required_only_for_settings_without_reload() {
     let flags =
-        ["--log-level=debug", "--hub-calls-per-second=5", "--cache-mb=64", "--auth-mode=none"];
+        ["--log-level=debug", "--hub-calls-per-second=5", "--cache-mb=64", "--partitions=8"];
     let newer = load(&Case { flags: &flags, ..Case::default() }).unwrap();
     assert_eq!(Config::default().restart_required(&newer), ["cache_mb"]);
 }

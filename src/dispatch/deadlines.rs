@@ -16,7 +16,7 @@ use durahub_proto::wire;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::queue::{Cause, HubQueue, LeaseId, WorkKey, WorkKind};
-use crate::dispatch::reporting::stuck_activities::StuckActivities;
+use crate::dispatch::stuck_activities::StuckActivities;
 use crate::dispatch::work_item::read_name;
 use crate::engine::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::engine::{ActionKey, Command, HubId, InstanceKey, View, decode_answer, read};

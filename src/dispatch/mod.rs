@@ -71,6 +71,7 @@ pub(crate) mod reporting;
 pub(crate) mod requests;
 mod sdk_habits;
 pub(crate) mod streams;
+mod stuck_activities;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timeouts;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use durahub_proto::{ErrorReason, own};
+use durahub_proto::own;
 use tonic::{Code, Status};
 
 use super::CHECK_PAUSE;
@@ -106,7 +106,6 @@ where
     loop {
         let status = match call().await {
             Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => status,
-            Err(status) if ErrorReason::of(&status) == ErrorReason::UpgradePending => status,
             result => return result,
         };
         if last_reason != status.message() {

@@ -97,7 +97,10 @@ fn each_flag_belongs_to_its_command() {
         let parts = page.split(['`', '\n', '#', '|', '&', ';']);
         for line in parts.filter_map(|it| it.trim().strip_prefix("durahub ")) {
             // A subcommand follows its parent, and the program itself comes first.
-            let (_, help) = help_texts.iter().rfind(|(it, _)| line.starts_with(it)).unwrap();
+            let is_of = |command: &str| {
+                command.is_empty() || format!("{line} ").starts_with(&format!("{command} "))
+            };
+            let (_, help) = help_texts.iter().rfind(|(it, _)| is_of(it)).unwrap();
             for flag in line.split([' ', '=']).filter(|it| it.starts_with("--") && it.len() > 2) {
                 count += 1;
                 let mut words = help.split(|it: char| !it.is_alphanumeric() && it != '-');

@@ -6,6 +6,7 @@
 
 mod agents;
 mod dashboard;
+mod defaults;
 mod deploy;
 mod deploys;
 mod effects;

@@ -2,7 +2,7 @@
 
 use super::repairs::partition::{error, fail_with};
 use super::*;
-use crate::command::{BASELINE_COMMAND_SET, ControlStep, HoldTurn, StepControl};
+use crate::command::{ControlStep, HoldTurn, StepControl};
 use crate::read::{FindQueuedEvents, GetHolds, Query as _};
 use crate::repair::{StepRef, listed_error};
 
@@ -63,12 +63,13 @@ fn held_instances_are_counted_by_their_last_error() {
 }
 
 #[test]
-fn a_hold_of_the_last_release_joins_the_index_with_its_next_try() {
+fn a_hold_from_before_the_index_joins_it_with_its_next_try() {
+    let older_set = command::Feature::HeldBugs.command_set() - 1;
     let mut partition = TestPartition::upgraded();
-    partition.command_set = BASELINE_COMMAND_SET;
+    partition.command_set = older_set;
     partition.hold("a", "KeyError");
     assert_eq!(partition.held_by_error(), []);
-    for command_set in [command::COMMAND_SET, BASELINE_COMMAND_SET] {
+    for command_set in [command::COMMAND_SET, older_set] {
         partition.command_set = command_set;
         partition.hold("a", "KeyError");
         assert_eq!(partition.held_by_error(), [("KeyError".into(), 1)]);

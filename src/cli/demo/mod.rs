@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use durahub_proto::own::task_hub_file_service_client::TaskHubFileServiceClient;
-use durahub_proto::{ErrorReason, own, wire};
+use durahub_proto::{own, wire};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::service::interceptor::InterceptedService;
@@ -90,12 +90,7 @@ async fn run_shop(endpoint: &str, dashboard: &str) -> anyhow::Result<()> {
     let file = own::TaskHubFile { text: HUB_FILE.to_owned(), ..Default::default() };
     let (mut rpc, shop) = (connect::durable_task_client(connection.clone()), Shop::open());
     let client = Client { rpc: rpc.clone(), counters: Default::default() };
-    let mut files = TaskHubFileServiceClient::new(connection);
-    // The node may not know yet that it has all features.
-    while let Err(status) = files.apply_file(file.clone()).await {
-        anyhow::ensure!(ErrorReason::of(&status) == ErrorReason::UpgradePending, status);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    TaskHubFileServiceClient::new(connection).apply_file(file).await?;
     tokio::spawn(worker::run(client, shop, 1));
     for number in 1..=FIRST_ORDERS {
         place_order(&mut rpc, number).await?;

@@ -4,14 +4,12 @@
 //! - [`names`]: the runs, errors and durations of each name;
 //! - [`schedule_gaps`]: the schedules that have skipped or missed runs;
 //! - [`task_queue_tag`]: a warning about a tag without effect;
-//! - [`stuck_activities`]: a log line for each name whose activities hang or come back;
 //! - [`time_series`], [`unknown_names`]: recent measurements, and names that workers refuse, for the dashboard.
 
 pub(crate) mod hub_metrics;
 pub(crate) mod item_spans;
 pub(crate) mod names;
 pub(crate) mod schedule_gaps;
-pub(crate) mod stuck_activities;
 pub(crate) mod task_queue_tag;
 pub(crate) mod time_series;
 pub(crate) mod unknown_names;

@@ -133,7 +133,6 @@ impl IntoResponse for Problem {
             Code::ResourceExhausted | Code::Unavailable => {
                 Some((header::RETRY_AFTER, pushback.unwrap_or(1_u64).div_ceil(1000).into()))
             }
-            _ if reason == ErrorReason::UpgradePending => Some((header::RETRY_AFTER, 10.into())),
             _ => None,
         });
         response

@@ -331,7 +331,11 @@ async fn used_features(cluster: &Cluster, id: &str) -> [bool; 10] {
     let signal = format!("POST /entities/@e@{}/signals/add", id.repeat(200));
     let has_long_ids = send(signal, json!({})).await.status == 204;
     let rule = send("PATCH /settings".to_owned(), json!({ "keep-entity:chat": "1d" })).await;
-    let handler = send("PATCH /settings".to_owned(), json!({ "on-cancel:x": "undo" })).await;
+    let handler = send(
+        "PATCH /settings".to_owned(),
+        json!({ "on-cancel:x": "undo", "undoes:on-cancel:x": "no" }),
+    )
+    .await;
     let deadline =
         send("PUT /limits/orchestration/x".to_owned(), json!({ "deadlineMilliseconds": 1000 }))
             .await;

@@ -152,7 +152,8 @@ async fn set_12_works_beside_the_previous_version() {
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     let (new, old) = (cluster.node(1), cluster.node(3));
-    send(new, "PATCH /settings", json!({ "on-failure:*": "undo" })).await;
+    send(new, "PATCH /settings", json!({ "on-failure:*": "undo", "undoes:on-failure:*": "no" }))
+        .await;
     // These instances have leaders of both versions.
     for id in ["a", "b", "c", "d"] {
         run_and_replace(&cluster, id).await;

@@ -43,6 +43,7 @@ mod command_sets;
 mod continuous_backups;
 mod copies;
 mod cuts;
+mod defaults;
 mod deploys;
 mod event_order;
 mod extensions;

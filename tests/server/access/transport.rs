@@ -279,7 +279,7 @@ async fn node_without_authentication_logs_a_warning() {
     let file = std::fs::File::create(&log).unwrap();
     let mut open = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
-        .args(["serve", "--log-format=json", "--ephemeral", "--partitions=1"])
+        .args(["serve", "--log-format=json", "--ephemeral", "--partitions=1", "--auth-mode=none"])
         .args(["--grpc-addr=0.0.0.0:0", "--http-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0"])
         .stdin(Stdio::null())
         .stdout(file.try_clone().unwrap())

@@ -263,8 +263,8 @@ fn violations_have_the_line_of_the_file() {
 
 /// The modules of `dispatch`, in the order of its module comment. Only the last one may use the type `Dispatch`.
 const DISPATCH_LAYERS: &str = "sdk_habits probe queue hidden_tokens gathering outgoing_item history_cache history_size work_item \
-                               leader_terms registry work_queues reporting limits dispatcher deadlines timeouts idle completion \
-                               lease_encoding lease_copies lease_transfer streams requests Dispatch interface";
+                               leader_terms registry work_queues reporting limits dispatcher stuck_activities deadlines timeouts idle \
+                               completion lease_encoding lease_copies lease_transfer streams requests Dispatch interface";
 
 #[test]
 fn modules_of_dispatch_form_no_circle() {

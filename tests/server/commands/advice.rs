@@ -147,17 +147,15 @@ async fn a_pause_neither_ends_nor_misses_its_work_without_a_warning() {
         302
     );
     assert_eq!(state().await, (true, Some(3)));
-    change("hello --concurrent 2").await.says("the pause of hello ends");
+    change("hello --concurrent 2").await.says("hello stays paused");
+    assert_eq!(state().await, (true, Some(2)));
 
-    change("hello --pause").await;
-    let (_, warning, _) = request(
-        &server,
-        "PUT",
-        "/api/v1/hubs/default/limits/activity/hello",
-        r#"{"concurrent": 2}"#,
-    )
-    .await;
-    assert!(warning.contains("the pause of hello has ended"), "{warning}");
+    let limit = "/api/v1/hubs/default/limits/activity/hello";
+    assert_eq!(request(&server, "PUT", limit, r#"{"concurrent": 4}"#).await.0, 204);
+    assert_eq!(state().await, (true, Some(4)));
+    let (_, warning, _) = request(&server, "DELETE", limit, "").await;
+    assert!(warning.contains("the pause stays"), "{warning}");
+    assert_eq!(state().await, (true, None));
     change("hello,refund --pause").await.says("set one limit for each name");
     change("zebra --pause").await.says("no recent work has the name zebra");
 }

@@ -19,9 +19,12 @@ pub(super) const QUIET: Duration = Duration::from_millis(300);
 
 async fn with_handlers(args: &[&str]) -> TestServer {
     let server = TestServer::start_with_args(args).await;
-    line(&server, "hub handler default --orchestration Ord* --on-cancel undo --on-failure tell")
-        .await
-        .code(0);
+    line(
+        &server,
+        "hub handler default --orchestration Ord* --on-cancel undo --on-failure tell --undoes=no",
+    )
+    .await
+    .code(0);
     server
 }
 
@@ -313,7 +316,7 @@ async fn the_most_specific_handler_counts_and_wrong_values_get_a_remedy() {
         json!([{ "orchestration": "ord*", "onCancel": "undo", "onFailure": "tell" }])
     );
 
-    line(&server, "hub handler default --orchestration ordr --on-failure tell")
+    line(&server, "hub handler default --orchestration ordr --on-failure tell --undoes=no")
         .await
         .code(0)
         .says("check its spelling");
@@ -323,7 +326,7 @@ async fn the_most_specific_handler_counts_and_wrong_values_get_a_remedy() {
         ("PATCH /settings", json!({ "on-failure:a": "" }), 400, "write off, default"),
         (
             "PATCH /settings",
-            (0..99).map(|it| (format!("on-cancel:o{it}"), "undo")).collect(),
+            (0..99).map(|it| (format!("on-cancel:o{it}"), "off")).collect(),
             409,
             "at most 100",
         ),

@@ -163,7 +163,7 @@ async fn files_from_windows_give_the_same_result_as_clean_ones() {
     let comma =
         run(&server, &["instance", "start", "A", "--input-file", &file("comma", b"[1,]".into())])
             .await;
-    comma.code(0).says("comma is not JSON (expected value at line 1 column 4)");
+    comma.code(2).says("comma is not JSON (expected value at line 1 column 4)");
     run(&server, &["instance", "start", "A", "--input-file", &file("latin", b"\"\xeb\"".into())])
         .await
         .code(1)
@@ -207,7 +207,7 @@ async fn settings_have_ordinary_forms_and_authentication_is_never_off_by_acciden
         check_config(&files, setting)
             .await
             .code(1)
-            .says("auth.mode = \"none\" (not set, together with auth.");
+            .says("auth.mode = \"\" (not set, together with auth.");
         let open = check_config(&files, &format!("{setting} --auth-mode None")).await.code(0).out;
         assert!(
             open.contains("# Warning: auth.mode is none, so all callers may do everything"),

@@ -46,7 +46,9 @@ async fn overview(server: &TestServer, query: &str) -> String {
 async fn skipped_runs_show_until_a_run_has_started_and_a_day_has_passed() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let _worker = greeter(&server);
-    line(&server, "schedule create payouts --every 4h --first 2h --start Await").await.code(0);
+    line(&server, "schedule create payouts --every 4h --first 2h --start Await --overlap skip")
+        .await
+        .code(0);
     line(&server, "time advance 12h").await.code(0);
     await_warning(&server, true).await;
     until("both times are counted", async || server.metric(SKIPPED).await == 2.0).await;
@@ -77,7 +79,7 @@ async fn skipped_runs_show_until_a_run_has_started_and_a_day_has_passed() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_new_leader_keeps_the_warning_and_a_pause_ends_it() {
     let mut server = TestServer::start().await;
-    line(&server, "schedule create payouts --every 1h --start Await").await.code(0);
+    line(&server, "schedule create payouts --every 1h --start Await --overlap skip").await.code(0);
     // Without a worker, this run never ends.
     line(&server, "schedule trigger payouts").await.code(0);
     until("the schedule skips a time", async || {
@@ -102,11 +104,14 @@ async fn many_schedules_with_gaps_share_a_banner_and_short_gaps_get_none() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let _worker = greeter(&server);
     for name in ["a", "b", "c", "d", "e"] {
-        let create = format!("schedule create {name} --every 4h --first 2h --start Await");
+        let create =
+            format!("schedule create {name} --every 4h --first 2h --start Await --overlap skip");
         line(&server, &create).await.code(0);
     }
     // This one starts seven minutes before the end, and skips its second time.
-    line(&server, "schedule create a-poll --every 5m --first 473m --start Await").await.code(0);
+    line(&server, "schedule create a-poll --every 5m --first 473m --start Await --overlap skip")
+        .await
+        .code(0);
     line(&server, "time advance 8h").await.code(0);
     let poll = rest(&server, "/server-schedules/a-poll").await;
     assert_eq!(json!([poll["skipped"], poll["gap"]]), json!([1, null]));

@@ -14,8 +14,8 @@ use super::{line, request, rest};
 const RULE: &str = "hub handler default --orchestration Order --on-cancel undo --on-failure undo";
 
 pub(super) async fn with_rule(mark: &str) -> TestServer {
-    let server = TestServer::start_with_args(&["--ephemeral"]).await;
-    line(&server, format!("{RULE} {mark}").trim()).await.code(0);
+    let server = TestServer::start_with_args(&["--ephemeral", "--on-nondeterminism=fail"]).await;
+    line(&server, &format!("{RULE} {mark}")).await.code(0);
     server
 }
 
@@ -156,7 +156,7 @@ async fn nobody_is_advised_to_restart_if_only_a_child_was_undone() {
 #[tokio::test]
 #[cfg(unix)]
 async fn after_another_handler_a_rewind_asks_only_at_a_terminal() {
-    let server = with_rule("").await;
+    let server = with_rule("--undoes=no").await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "Order", "").await;
     fail_and_refund(&server, &mut worker, "a").await;
@@ -169,7 +169,7 @@ async fn after_another_handler_a_rewind_asks_only_at_a_terminal() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn previews_name_the_handler_and_a_termination_can_start_none() {
-    let server = with_rule("").await;
+    let server = with_rule("--undoes=no").await;
     let (client, mut worker) = server.client_and_worker().await;
     for id in ["line", "rest", "form", "job", "plain"] {
         order(&server, &mut worker, id, &[]).await;
@@ -204,10 +204,8 @@ async fn a_mark_stays_with_its_handler() {
         line(&server, &format!("hub handler default --orchestration order {words}")).await
     };
     assert_eq!(line(&server, RULE).await.out.matches("undo (undoes)").count(), 2);
-    assert_eq!(
-        change("--on-failure tell").await.says("not marked").out.matches("(undoes)").count(),
-        1
-    );
+    change("--on-failure tell").await.code(4).says("undoes: is missing for tell");
+    assert_eq!(change("--on-failure tell --undoes=no").await.out.matches("(undoes)").count(), 1);
     assert!(!change("--on-cancel undo --undoes=no").await.code(0).out.contains("(undoes)"));
     change("--undoes").await.code(2).says("--on-cancel");
     for (value, remedy) in [("yes", "set on-cancel:trip too"), ("maybe", "yes or no")] {
@@ -219,13 +217,16 @@ async fn a_mark_stays_with_its_handler() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_wrong_name_gets_a_warning_and_its_failure_stays_on_the_overview() {
-    let server = with_rule("").await;
+    let server = with_rule("--undoes=no").await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "Order", "").await;
     fail_and_refund(&server, &mut worker, "a").await;
     let change = async |name: &str| {
-        line(&server, &format!("hub handler default --orchestration Order --on-cancel {name}"))
-            .await
+        line(
+            &server,
+            &format!("hub handler default --orchestration Order --on-cancel {name} --undoes"),
+        )
+        .await
     };
     assert_eq!(change("undo").await.err, "");
     change("none").await.says("write off");

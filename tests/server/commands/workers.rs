@@ -118,7 +118,8 @@ async fn the_log_says_once_that_a_worker_does_not_know_a_name() {
     worker.drop_stream();
     server.wait_for_log("worker disconnected").await;
     let log = server.log();
-    let warnings: Vec<_> = log.lines().filter(|it| it.contains("does not know the name")).collect();
+    let warnings: Vec<_> =
+        log.lines().filter(|it| it.contains("no connected worker knows its name")).collect();
     assert!(matches!(warnings[..], [line] if line.contains(r#""instance":"b""#)), "{log}");
     assert!(!log.contains(r#""entities":0"#), "a worker without a limit serves entities: {log}");
 }

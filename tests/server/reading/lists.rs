@@ -54,9 +54,13 @@ async fn ended(client: &Client, request: &wire::ListInstanceIdsRequest) -> Vec<V
     let mut pages = Vec::new();
     loop {
         let page = expect_ok("list ids", client.rpc().list_instance_ids(request.clone()).await);
+        if page.instance_ids.is_empty() {
+            assert_eq!(page.last_instance_key, None, "the loop of Python would never end");
+            return pages;
+        }
         pages.push(page.instance_ids);
-        let Some(key) = page.last_instance_key else { return pages };
-        request.last_instance_key = Some(key);
+        request.last_instance_key =
+            Some(page.last_instance_key.expect("a page with ids has a key"));
     }
 }
 
@@ -264,7 +268,7 @@ async fn ended_instances_are_listed_in_the_order_of_their_end() {
         runtime_status: vec![Status::Running as i32],
         ..Default::default()
     };
-    assert_eq!(ended(&client, &running).await, [Vec::<String>::new()], "terminal ones only");
+    assert_eq!(ended(&client, &running).await.len(), 0, "terminal ones only");
     drop(worker);
 }
 

@@ -95,9 +95,13 @@ async fn message_above_the_size_limit_is_refused() {
         .start_instance(sized("large", 5 << 20))
         .await
         .expect("more than any client receives");
-    let list = own::ListTaskHubsRequest { after: "x".repeat(5 << 20), ..Default::default() };
     let mut hubs = own::task_hub_service_client::TaskHubServiceClient::new(client.channel());
-    hubs.list_task_hubs(list).await.expect("all services have the same limit");
+    let limit = own::Limit { name: "x".repeat(5 << 20), ..Default::default() };
+    let refused = hubs.set_limit(limit).await.unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument, "all services decode such a change");
+    let list = own::ListTaskHubsRequest { after: "x".repeat(300 << 10), ..Default::default() };
+    let refused = hubs.list_task_hubs(list).await.unwrap_err();
+    assert!(refused.message().contains("262144 bytes"), "{refused:?}");
     let refused = client
         .rpc()
         .max_encoding_message_size(usize::MAX)

@@ -22,6 +22,7 @@ const exists = async (hub, id) => (await read(hub, `/orchestrations/${id}`)).sta
 export const find = async (hub, filter) => (await hub.api("GET", `/orchestrations?q=${encodeURIComponent(filter)}`)).items;
 export const field = (page, label) => page.locator("#action").getByLabel(new RegExp(`^${label}`));
 export const submit = (page) => follow(page.locator("#action button.primary"));
+export const CONFIRM = "#question button";
 
 export async function startUntil(hub, status, id, ...rest) {
   await hub.start(id, ...rest);
@@ -154,7 +155,7 @@ const ACTIONS = {
     await act("", "Start…", { Orchestrator: "Echo", Input: PAYLOAD, "Instance id": "echo", Version: "3", Tags });
     assert.deepEqual(valuesOf(await hub.untilStatus("echo", "completed")), expected);
     const later = { "Instance id": "echo", "Start time": "2100-01-31T08:00:00Z", "Replace an ended": true };
-    await act("/orchestrations/echo", "Start similar…", later);
+    await act("/orchestrations/echo", "Start similar…", later, undefined, /This replaces echo/);
     const similar = await hub.untilStatus("echo", "pending");
     assert.deepEqual(valuesOf(similar), expected);
     assert.match(similar.scheduledStartAt, /^2100-01-31T08:00:00/);
@@ -225,7 +226,7 @@ export function testActions(browser, newHub, way, options, command = undefined) 
     const hub = await newHub();
     const worker = await hub.worker("--schedule");
     if (command) await prepareCommands(page);
-    const act = async (route, label, values = {}, effect = undefined) => {
+    const act = async (route, label, values = {}, effect = undefined, question = undefined) => {
       await page.goto(hub.url + route);
       if (IN_MENU.includes(label)) await moreButton(page).click();
       // The line about a failing activity has a link "Pause…" too.
@@ -233,7 +234,13 @@ export function testActions(browser, newHub, way, options, command = undefined) 
       await fill(page, values);
       if (effect) await shows(page, "#action", effect);
       if (command) return runCommand(page, command);
-      await submit(page);
+      if (question) {
+        await page.locator("#action button.primary").click();
+        await shows(page, "#question", question);
+        await follow(page.locator(CONFIRM));
+      } else {
+        await submit(page);
+      }
       assert.deepEqual(await page.locator("main .problem, #error").allInnerTexts(), []);
     };
     for (const [name, body] of Object.entries({ ...ACTIONS, ...(command === "Command line" ? {} : HTTP_ACTIONS) })) {

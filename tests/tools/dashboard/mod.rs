@@ -41,6 +41,6 @@ macro_rules! test_files {
 
 test_files! {
     accessibility actions cluster commands demo families health hostile jobs live questions rest
-    retries screenshots security selections typed
+    retries screenshots security selections slips typed
     #[ignore = "run it with: .ci/run platforms"] powershell
 }

@@ -116,7 +116,7 @@ test("each form requires its role", async () => {
     ...each(ADMINISTER, "settings retention handler limit-set limit-pause limit-resume limit-lift delete-hub"),
   ];
   for (const [name, users] of forms) {
-    const route = `/hubs/forms/${name}?id=${["call", "purge-entity", "delete-entity"].includes(name) ? "@a@b" : "a"}&${query}${{ reset: "&to=0", step: "&do=fire", handler: "&on-cancel=undo", "limit-set": "&concurrent=1" }[name] ?? ""}`;
+    const route = `/hubs/forms/${name}?id=${["call", "purge-entity", "delete-entity"].includes(name) ? "@a@b" : "a"}&${query}${{ reset: "&to=0", step: "&do=fire", handler: "&on-cancel=undo&undoes=no", "limit-set": "&concurrent=1" }[name] ?? ""}`;
     await checkRoles(users, [200, 404], route);
     await checkRoles(users, [302, 404, 409], route, { form });
   }

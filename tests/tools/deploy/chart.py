@@ -115,8 +115,14 @@ SETS = {
 }
 
 
+def with_choices(values):
+    """Adds the two choices without which the chart refuses, unless the values make them."""
+    return layered({"config": {"auth": {"mode": "none"}, "trust_peer_network": True}}, values)
+
+
 def render(values, installed=None, running=None, **options):
     """Renders an installation, or an upgrade of the objects in `installed`. By default, all their pods are ready."""
+    values = with_choices(values)
     options = {"name": "durahub", "namespace": "work"} | options
     if installed is None:
         texts = chart.render(values=values, **options)
@@ -152,7 +158,7 @@ def one(objects, kind, name=None):
 
 
 def merged(values):
-    return chart.merge_values(values)
+    return chart.merge_values(with_choices(values))
 
 
 def valid(objects):
@@ -315,7 +321,7 @@ def settings(objects, container, values):
             # Like the chart's job, the check needs the variables of a bucket.
             of_bucket = {it["name"]: it.get("value", "x") for it in values["extraEnv"] if it["name"].startswith("AZURE_")}
             check = [binary, "config", "check", "--without-files", "--config", file.name]
-            judged = subprocess.run(check, env=os.environ | of_bucket, capture_output=True, text=True)
+            judged = subprocess.run(check, env=os.environ | of_bucket | trust_of(container), capture_output=True, text=True)
         assert judged.returncode == 0, f"{judged.stderr}\n{text}"
         effective.append(read_toml(judged.stdout))
         # Every file that the settings name must be mounted.
@@ -349,6 +355,10 @@ def settings(objects, container, values):
     for guard in guards:
         args = guard["spec"]["template"]["spec"]["containers"][0]["args"]
         assert args[-1].split(",") == addresses[: values["replicas"]]
+
+
+def trust_of(container):
+    return {it["name"]: it["value"] for it in container.get("env", []) if it["name"] == "DURAHUB_TRUST_PEER_NETWORK"}
 
 
 PORTS = {"grpc_addr": "0.0.0.0:8080", "http_addr": "0.0.0.0:8082", "peer_addr": "0.0.0.0:8083"}
@@ -454,6 +464,24 @@ def guards():
     assert sums[0] == sums[1] and sums[0] != sums[2]
 
 
+def chart_demands_both_choices_and_makes_neither():
+    no_mode, no_trust = {"config": {"auth": {"mode": ""}}}, {"config": {"trust_peer_network": False}}
+    for name in ("single", "three"):
+        try:
+            chart.render(values=from_file(name), name="durahub")
+            raise AssertionError(f"values-{name}.yaml installs an open server")
+        except helm_python.HelmError as error:
+            assert "token, jwt or certificate, or to none" in str(error) and "peerTls.existingSecret" in str(error), error
+    refused(no_mode, "config.auth.mode")
+    refused(no_trust, "config.trust_peer_network=true")
+    chart.render(values=from_file("secured"), name="durahub")
+    render(no_trust | {"certificates": {"provider": "helm"}})
+    # A pod of the previous version ignores the variable, but would refuse the key in the shared file.
+    objects, _ = render({})
+    assert "trust_peer_network" not in str(one(objects, "ConfigMap", "durahub")["data"]) and not of(objects, "Secret")
+    assert trust_of(pod_of(one(objects, "StatefulSet"))["containers"][0]) == {"DURAHUB_TRUST_PEER_NETWORK": "true"}
+
+
 def names():
     """Checks that long names stay within 63 characters, and that the pods still find their files."""
     objects, _ = render({}, name="a-release-with-quite-a-long-name-that-goes-on-and-on")
@@ -519,7 +547,8 @@ def upgrade_checks_the_settings():
         ((name, text),) = one(objects, "ConfigMap", "durahub-config-check")["data"].items()
         with tempfile.TemporaryDirectory() as root:
             pathlib.Path(root, name).write_text(text)
-            result = run([arg.replace("/etc/durahub/config", root) for arg in pod_of(job)["containers"][0]["args"]])
+            (container,) = pod_of(job)["containers"]
+            result = run([arg.replace("/etc/durahub/config", root) for arg in container["args"]], trust_of(container))
         assert hooks(job) == {"pre-upgrade"} and result.returncode == code, result
     valid([job])
     restricted("config-check", pod_of(job))
@@ -837,7 +866,8 @@ def variables_of_the_image_override_no_setting_of_the_chart():
     with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
         file.write(one(render({"config": {"log_format": "text"}})[0], "ConfigMap")["data"]["durahub-0.toml"])
         file.flush()
-        with_image, alone = (read_toml(run(["config", "check", "--without-files", "--config", file.name], env).stdout) for env in (image, {}))
+        check, trust = ["config", "check", "--without-files", "--config", file.name], {"DURAHUB_TRUST_PEER_NETWORK": "true"}
+        with_image, alone = (read_toml(run(check, env | trust).stdout) for env in (image, {}))
     assert image and with_image == alone and alone["log_format"] == "text", with_image["log_format"]
 
 
@@ -854,7 +884,7 @@ def main():
     version()
     for label, values in SETS.items():
         try:
-            report = helm_python.lint(folder, copy.deepcopy(values), strict=True)
+            report = helm_python.lint(folder, copy.deepcopy(with_choices(values)), strict=True)
             bad = [message for message in report["messages"] if message["severity"] > 1]
             assert not bad and not report["errors"], (bad, report["errors"])
             objects, notes = render(values)
@@ -869,6 +899,7 @@ def main():
             raise
     schema()
     guards()
+    chart_demands_both_choices_and_makes_neither()
     names()
     guard_runs_before_every_rollback()
     guard_runs_only_before_upgrades_that_change_members()

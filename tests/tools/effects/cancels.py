@@ -41,7 +41,7 @@ class CancelCase(Case):
         self.children_have_handlers = chance() < 0.5
         of_children = HANDLER if self.children_have_handlers else "off"
         rules = {"on-cancel:*": HANDLER, "on-failure:*": HANDLER, "on-cancel:s*": of_children, "on-failure:s*": of_children}
-        self.hub.send("PATCH", "/settings", rules)
+        self.hub.send("PATCH", "/settings", rules | {f"undoes:{it}": "no" for it in rules})
         limits = {
             "orchestration/root": choice([{}, {"concurrent": 1}, {"concurrent": 1, "deadlineMilliseconds": choice([1000, 2500])}]),
             "orchestration/s*": choice([{}, {}, {}, {"deadlineMilliseconds": 1000}]),

@@ -257,7 +257,7 @@ def test_cancelled_instance_is_refused(hub, reset):
     assert_refused(hub, reset, "order", "it was cancelled")
 
 
-@pytest.mark.parametrize("option", ["", "--undoes"])
+@pytest.mark.parametrize("option", ["--undoes=no", "--undoes"])
 def test_instance_whose_handler_has_begun_a_step_is_refused(hub, reset, option):
     hub.run(f"hub handler default --orchestration paid_order --on-failure undo {option}")
     pay(hub, "order")

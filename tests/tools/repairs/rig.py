@@ -73,20 +73,23 @@ def barrier(ctx, _):
 class Hub:
     """The task hub `default` of a new ephemeral server, whose clock a test can move."""
 
-    def __init__(self, cleanup):
+    def __init__(self, cleanup, flags=("--ephemeral",)):
         self.sdk, self.ledger, self._cleanup = "python", Ledger(), cleanup
-        addresses = [f"--{it}-addr=127.0.0.1:0" for it in ("grpc", "http", "peer")]
-        server = self._spawn(DURAHUB, "serve", "--ephemeral", "--exit-when-input-closes", *addresses, stdout=subprocess.PIPE)
-        port = next(found[1] for line in server.stdout if (found := re.search(r"Endpoint=\S+:(\d+);", line)))
+        self.serve(*flags)
+        # pytest shows what a test has printed only after a failure.
+        cleanup.callback(lambda: print(vars(self.ledger)))
+
+    def serve(self, *flags, **options):
+        addresses = [f"--{it}-addr=127.0.0.1:0" for it in ("grpc", "http", "peer") if f"--{it}-addr" not in str(flags)]
+        self.server = self._spawn(DURAHUB, "serve", *flags, "--exit-when-input-closes", *addresses, stdout=subprocess.PIPE, **options)
+        port = next(found[1] for line in self.server.stdout if (found := re.search(r"Endpoint=\S+:(\d+);", line)))
         self._endpoint = f"127.0.0.1:{port}"
         self._options = {"host_address": self._endpoint, "taskhub": "default", "token_credential": None, "secure_channel": False}
         # A logger of the SDK's own would write to pytest's closed output when the worker stops.
         self._options["logger"] = logging.getLogger("sdk")
         self.client = DurableTaskSchedulerClient(**self._options)
-        cleanup.callback(self.client.close)
-        # pytest shows what a test has printed only after a failure.
-        cleanup.callback(lambda: print(vars(self.ledger)))
-        cleanup.callback(self.run, "instance list")
+        self._cleanup.callback(self.client.close)
+        self._cleanup.callback(self.run, "instance list", None)
 
     def _spawn(self, *command, **options):
         process = subprocess.Popen(command, env=environment(), stdin=subprocess.PIPE, text=True, **options)

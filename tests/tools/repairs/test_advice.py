@@ -107,7 +107,7 @@ def notify(ctx, _):
     yield ctx.call_activity("report")
 
 
-@pytest.mark.parametrize(("handler", "flag"), [(refuse, "--undoes"), (notify, "")])
+@pytest.mark.parametrize(("handler", "flag"), [(refuse, "--undoes"), (notify, "--undoes=no")])
 def test_advice_names_the_rewind_after_a_handler_that_has_compensated_nothing(hub, handler, flag):
     hub.run(f"hub handler default --orchestration order --on-failure {handler.__name__} {flag}")
     hub.ledger.down.add("ship")

@@ -29,7 +29,12 @@ async fn cancel_sagas(worker: Worker) {
     let (mut workers, mut command) = (Workers::new("", None), worker.command());
     command.arg(server.addresses.grpc.to_string()).env("SIGNALS", signals.path());
     workers.spawn(command).await;
-    Request::new("PATCH /settings", json!({ "on-cancel:saga": "undo" })).send(http).await;
+    Request::new(
+        "PATCH /settings",
+        json!({ "on-cancel:saga": "undo", "undoes:on-cancel:saga": "no" }),
+    )
+    .send(http)
+    .await;
     let read =
         async |path: String| Request::get(&format!("/orchestrations/{path}")).send(http).await.body;
 

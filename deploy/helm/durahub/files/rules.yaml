@@ -175,7 +175,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than others of their name."
+          summary: "{{ $value }} activities of the task hub {{ $labels.hub }} run far longer than expected."
           runbook: "docs/alerts.md#durahubactivityoverdue"
       - alert: DurahubItemEndsWorkers
         expr: sum by (namespace, job, hub, name) (durahub_harmful_items{reason="ends_worker"}) > 0

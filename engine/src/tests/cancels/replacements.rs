@@ -39,7 +39,10 @@ fn the_termination_reaches_the_child_and_starts_the_handler_once() {
         assert!(!new.terminating && new.handler.is_none() && new.kept_events == 0);
         assert_eq!(partition.next_turn("o").unwrap().new_events.len(), 2, "only its start");
         partition.propose(Command::Sweep(command::Sweep {}));
-        assert!(read::events(&partition.rows, &key("o"), last_turn.id.generation, 99).is_empty());
+        let [run] = &new.replaced_runs[..] else { panic!("{new:?}") };
+        assert_eq!((run.generation, run.status()), (last_turn.id.generation, Terminated));
+        let events = read::events(&partition.rows, &key("o"), run.generation, 99);
+        assert_eq!(events.len() as u32, run.history_events);
         partition.check_replay();
     }
 }

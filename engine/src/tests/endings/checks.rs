@@ -38,6 +38,9 @@ impl EndingSimulation {
             if self.has(Feature::Waivers) {
                 self.check_rerun(instance, old, new);
             }
+            if self.has(Feature::ReplacedRuns) {
+                self.check_replacement(instance, old, new);
+            }
             if old.generation == new.generation {
                 check_generation(instance, old, new, &self.state.have_ended);
                 self.count_changes(old, new);
@@ -67,6 +70,22 @@ impl EndingSimulation {
         let is_replaced = old.created != new.created;
         let runs_once = self.state.rules.runs_once(old) && old.phase() == Phase::Completed;
         assert!(!(runs_once && is_replaced), "{instance} has run twice (S25)");
+    }
+
+    /// No retention runs here, so the history of a failed run outlasts each start that takes its id.
+    fn check_replacement(&mut self, instance: &str, old: &InstanceRecord, new: &InstanceRecord) {
+        let is_replaced = old.phase() == Phase::Failed && old.created != new.created;
+        if is_replaced && old.history_events > 0 {
+            self.counts.add("replaced run", 1);
+            let listed =
+                new.replaced_executions().into_iter().any(|it| it.generation == old.generation);
+            assert!(listed, "a start has erased the failed run of {instance}: {new:?}");
+        }
+        for run in &new.replaced_runs {
+            let rows = self.rows_of(instance);
+            let events = read::events(rows, &key(instance), run.generation, run.history_events);
+            assert_eq!(events.len() as u32, run.history_events, "{instance} has lost a history");
+        }
     }
 
     /// Only a parent whose code can still retry a child waits for its compensation.

@@ -47,6 +47,7 @@ fn every_orchestration_ends_in_the_right_order() {
         ("reset to the end", 20),
         ("dropped event", 20),
         ("kept generation", 50),
+        ("replaced run", 20),
     ];
     run_cases(450, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));

@@ -198,6 +198,7 @@ pub(crate) fn table() -> Vec<Entry> {
     entries.extend(super::cancels::commands());
     entries.extend(super::retries::commands());
     entries.extend(super::waivers::commands());
+    entries.extend(super::replacements::commands());
     entries.extend(super::families::commands());
     entries
 }

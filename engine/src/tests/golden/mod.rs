@@ -30,6 +30,7 @@ mod records;
 mod repair_options;
 mod repair_turns;
 mod repairs;
+mod replacements;
 mod requests;
 mod retries;
 mod schedules;
@@ -118,6 +119,7 @@ fn tables() -> Vec<Entry> {
         repair_turns::records(),
         repair_turns::late_requests(),
         holds::records(),
+        replacements::records(),
     ];
     tables.into_iter().flatten().collect()
 }

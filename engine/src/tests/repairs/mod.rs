@@ -237,7 +237,8 @@ fn run_case(seed: u64) -> Counts {
         let all = stored_histories(world.rows_of(&instance)).into_iter();
         let stored: BTreeSet<_> =
             all.filter(|(at, _)| at.instance == instance).map(|it| it.1).collect();
-        let listed = record.earlier.iter().map(|it| it.generation).chain([record.generation]);
+        let earlier = record.earlier.iter().chain(&record.replaced_runs);
+        let listed = earlier.map(|it| it.generation).chain([record.generation]);
         assert_eq!(
             stored,
             listed.collect(),

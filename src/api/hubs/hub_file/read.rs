@@ -218,7 +218,6 @@ impl Reader<'_> {
         let mut entry = self.entries.remove(at).unwrap_or_default();
         for option in options::of(at.section) {
             let Some(item) = fields.get(option.key.as_str()) else { continue };
-            entry.written_keys.insert(&option.key);
             let tag = option.tag(per_tag);
             let old_limit = entry.limits.get(tag).cloned();
             if let Err(remedy) = self.read_option(option, &mut entry, at, tag, item) {
@@ -233,13 +232,15 @@ impl Reader<'_> {
 
     fn read_option(
         &mut self,
-        option: &FileOption,
+        option: &'static FileOption,
         entry: &mut Entry,
         at: &EntryName,
         tag: &str,
         item: &Item<'_>,
     ) -> Result<(), String> {
-        if at.section != Section::Schedules && option.get(entry, at, tag).is_some() {
+        // Several tables can have one key for different tags. And a handler alone gives `undoes` a value.
+        let is_repeated = !entry.written_keys.insert(&option.key);
+        if at.section != Section::Schedules && is_repeated && option.get(entry, at, tag).is_some() {
             return Err(
                 "another table of this name sets it too, perhaps in another case; remove one, or give it another per_tag"
                     .to_owned(),

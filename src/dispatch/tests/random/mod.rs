@@ -2,6 +2,7 @@
 //! and on three. `TEST_SEEDS=0..500` runs more cases than usual.
 
 mod names;
+mod returns;
 mod world;
 
 use durahub_proto::own;

@@ -30,6 +30,10 @@ pub(super) struct Job {
     pub(super) counted: u32,
     pub(super) done: Option<i64>,
     pub(super) timed_out: Option<i64>,
+    /// Whether each worker gives it back after its time.
+    pub(super) comes_back: bool,
+    /// Whether it has ended because no worker knows its name.
+    pub(super) is_refused: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -41,6 +45,8 @@ enum Item {
 #[derive(Default)]
 pub(super) struct Worker {
     pub(super) is_frozen: bool,
+    /// The names that the worker refuses. It has not stated them.
+    pub(super) unknown: &'static [&'static str],
     waiting: VecDeque<Item>,
     /// Each item has the time of its end.
     running: Vec<(i64, Item)>,
@@ -114,6 +120,8 @@ impl World {
             counted,
             done,
             timed_out,
+            comes_back: false,
+            is_refused: false,
         });
         self.jobs.len() - 1
     }
@@ -273,7 +281,9 @@ impl World {
             let has_thread = self.threads.is_none_or(|it| worker.running.len() < it);
             if let Some(item) = worker.waiting.pop_front_if(|_| has_thread) {
                 let mut end = self.now;
-                if let Item::Job(job, _) = item {
+                if let Item::Job(job, _) = item
+                    && !worker.unknown.contains(&&*self.jobs[job].class.name)
+                {
                     self.jobs[job].starts.push(self.now);
                     end += self.jobs[job].time;
                 }
@@ -293,6 +303,15 @@ impl World {
                 let streams = &mut self.nodes[node].streams;
                 streams.record_answered_probe(worker, probe, node as u64, Uptime(self.now));
             }
+            Item::Job(job, lease)
+                if self.workers[&worker].unknown.contains(&&*self.jobs[job].class.name) =>
+            {
+                self.refuse(job, lease);
+            }
+            Item::Job(job, lease) if self.jobs[job].comes_back => {
+                let Job { key, node, .. } = &self.jobs[job];
+                self.nodes[*node].end_delivery(key, lease, Cause::Abandoned);
+            }
             Item::Job(job, _) if self.jobs[job].kills => {
                 self.kill_worker(worker);
                 self.restarts.push(self.now + self.restart_time);
@@ -300,6 +319,15 @@ impl World {
             Item::Job(job, lease) => {
                 self.commit(job, lease);
             }
+        }
+    }
+
+    fn refuse(&mut self, job: usize, lease: LeaseId) {
+        let Job { key, node, is_refused, .. } = &mut self.jobs[job];
+        *is_refused = self.nodes[*node].record_refusal(key, lease);
+        match is_refused {
+            true => self.commit(job, lease),
+            false => self.nodes[*node].end_delivery(key, lease, Cause::Resend),
         }
     }
 

@@ -20,8 +20,10 @@ const UNDOES: [(&str, &str); 3] = [
 
 pub(super) fn change_of(values: &Parameters) -> Change {
     let undoes = values.optional("undoes").map(|answer| answer == "yes");
+    // The answer "no" for a new notification must not take the mark from the refund beside it.
+    let marks_all = undoes.is_some() && !FIELDS.iter().any(|it| edits::is_edited(values, it));
     let [on_cancel, on_failure] = FIELDS.map(|field| {
-        let is_marked = undoes.is_some() && values.optional(field).is_some();
+        let is_marked = marks_all && values.optional(field).is_some();
         (is_marked || edits::is_edited(values, field))
             .then(|| values.optional(field).unwrap_or(DEFAULT).to_owned())
     });
@@ -55,6 +57,6 @@ pub(super) async fn form(
             (optional(values, "on-cancel", "After a cancellation or a deadline", if_empty))
             (optional(values, "on-failure", "After a failure or a termination", if_empty))
         }
-        (choice(values, "undoes", "Do these handlers undo steps?", &UNDOES))
+        (choice(values, "undoes", "Do these handlers undo steps? If you change only one, this is about that one", &UNDOES))
     })
 }

@@ -161,9 +161,9 @@ async fn a_form_keeps_what_has_changed_since_it_was_opened() {
         ),
         (
             "handler?name=a",
-            "on-failure=tell",
+            "on-failure=tell&undoes=no",
             handler,
-            ["--on-cancel old", "--on-cancel new", "--on-failure tell"],
+            ["--on-cancel old --undoes=no", "--on-cancel new --undoes=no", "--on-failure tell"],
         ),
         (
             "settings",

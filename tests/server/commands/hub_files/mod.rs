@@ -29,6 +29,7 @@ timeout = "2m"
 [schedules.nightly]
 cron = "0 3 * * *"
 start = "report"
+overlap = "wait"
 "#;
 
 fn save(text: impl AsRef<[u8]>) -> tempfile::TempPath {
@@ -89,7 +90,7 @@ async fn a_file_says_the_same_as_the_commands() {
         "limit --orchestration import-* --per-tag tenant --concurrent 1",
         "limit --orchestration import-* --deadline never",
         "handler --orchestration import-* --on-cancel Undo --undoes",
-        "handler --orchestration import-* --on-failure tell",
+        "handler --orchestration import-* --on-failure tell --undoes=no",
         "limit --activity mail --per-second 0.5 --lease 2m",
         "limit --activity mail --per-tag to --concurrent 2 --grace 1m",
         "limit --entity chat --batch 1",
@@ -120,8 +121,8 @@ async fn an_omitted_option_returns_to_its_default_but_an_omitted_entry_stays() {
     let changed = SHOP
         .replace("timeout = \"2m\"\n", "per_second = 2\n")
         .replace("0 3", "0 4")
-        .replace("undoes = true\n", "");
-    let changes = r#"- orchestrations.order.undoes = true
+        .replace("undoes = true", "undoes = false");
+    let changes = r#"~ orchestrations.order.undoes = false (was true)
 + activities.charge.per_second = 2
 - activities.charge.timeout = "2m"
 ~ schedules.nightly.cron = "0 4 * * *" (was "0 3 * * *")
@@ -197,6 +198,7 @@ async fn pauses_and_a_freeze_stay() {
 #[cfg_attr(any(windows, not(feature = "slow-tests")), ignore = "slow, and needs a Unix terminal")]
 async fn a_shorter_retention_needs_consent() {
     let server = shop().await;
+    read(&server, "instance start order").await;
     let shorter = SHOP.replace("30d", "1d").replace("= 5", "= 8");
     hub(&server, "apply", &shorter)
         .await

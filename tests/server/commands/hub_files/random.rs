@@ -45,7 +45,7 @@ fn rule(random: &mut Rng, section: &str) -> Value {
         .filter(|it| rule.get(it).is_some_and(|it| it != "off"));
     match (&named.collect::<Vec<_>>()[..], random.usize(..4)) {
         (both @ [_, _], index @ 0..2) => rule["undoes"] = json!(both[index]),
-        ([_, ..], 2) => rule["undoes"] = json!(true),
+        ([_, ..], choice) => rule["undoes"] = json!(choice == 2),
         _ => {}
     }
     let mut per_tag = some_of(random, &json!({ "grace": times, "per_second": [2.5] }));
@@ -64,7 +64,6 @@ fn schedule(random: &mut Rng) -> Value {
         "zone": ["Europe/Berlin", "UTC"],
         "version_name": ["1.10", ""],
         "tags": [{ "a.b": "ü" }, { "team": "", "durahub.priority": "1" }],
-        "overlap": ["wait", "allow", "terminate"],
         "catch_up": ["1h", "2d"],
         "jitter": ["30s"],
         "first": ["2100-01-31T08:00:00Z", "2100-01-31T08:00:00.5Z"],
@@ -75,6 +74,7 @@ fn schedule(random: &mut Rng) -> Value {
         false => options["raw_input"] = json!(["plain\u{1b}", ""]),
     }
     let mut schedule = some_of(random, &options);
+    schedule["overlap"] = json!(random.choice(["skip", "wait", "allow", "terminate"]));
     schedule["start"] = json!(random.choice(["Report", "poll"]));
     schedule["every"] = random.choice([json!("1d"), json!(["6h", "1h 30m"])]).unwrap();
     schedule

@@ -49,7 +49,8 @@ async fn never_exempts_a_name_and_default_removes_its_value() {
     for (kind, table, flag, value, in_file) in cases {
         let option = flag.replace('-', "_");
         let set = async |name: &str, value: &str| {
-            rule(&server, &format!("--{kind} {name} --{flag} {value} --yes")).await
+            let undoes = if value == "undo" { " --undoes=no" } else { "" };
+            rule(&server, &format!("--{kind} {name} --{flag} {value} --yes{undoes}")).await
         };
         set("*", value).await.code(0);
         set("odd", "never").await.code(0);
@@ -121,7 +122,10 @@ async fn a_new_handler_must_say_whether_it_is_a_compensation() {
     let undoes =
         async || read(&server, "hub export").await["orchestrations"]["order"]["undoes"].take();
     for words in ["--on-failure tell_staff", "--on-cancel tell_staff"] {
-        order(words).await.code(2).says("--undoes: is missing, because order has a compensation");
+        order(words)
+            .await
+            .code(2)
+            .says("--undoes: is missing; add --undoes if the handlers of order");
     }
     assert_eq!(export(&server, "shop").await, SHOP);
     order("--on-failure tell_staff --undoes=on_cancel").await.code(0);
@@ -129,12 +133,12 @@ async fn a_new_handler_must_say_whether_it_is_a_compensation() {
     order("--undoes").await.code(0);
     assert_eq!(undoes().await, true);
     order("--on-failure never --undoes=no").await.code(0);
-    assert_eq!(undoes().await, json!(null));
+    assert_eq!(undoes().await, false);
 
-    // A handler that replaces a removed compensation is none.
+    // A handler that replaces a removed compensation does not get its mark.
     order("--undoes").await.code(0);
     order("--on-cancel default").await.code(0);
-    order("--on-cancel tell_staff").await.code(0);
+    order("--on-cancel tell_staff").await.code(2).says("--undoes: is missing");
     assert_eq!(undoes().await, json!(null));
 }
 
@@ -145,7 +149,7 @@ async fn a_name_does_not_silently_lose_or_keep_the_compensation_of_a_pattern() {
     let set = async |words: &str| rule(&server, &format!("--orchestration {words}")).await;
     set("t* --on-cancel undo --undoes").await.code(0);
     set("trip --undoes=no").await.code(2).says("--undoes: belongs to the handlers of t*");
-    set("trip --on-cancel undo_trip").await.code(2).says("because t* has a compensation");
+    set("trip --on-cancel undo_trip").await.code(2).says("--undoes: is missing");
     set("trip --on-cancel tell_staff --undoes=no").await.code(0);
     let rules = read(&server, "hub rule --orchestration trip").await["rules"].take();
     let marks = rules.as_array().unwrap().iter().filter(|it| it["option"] == "undoes");
@@ -158,12 +162,12 @@ async fn a_name_does_not_silently_lose_or_keep_the_compensation_of_a_pattern() {
 async fn two_commands_can_change_the_handlers_of_a_name_at_once() {
     let server = shop().await;
     for round in 0..10 {
-        let words = ["cancel", "failure"].map(|it| format!("--orchestration a --on-{it} h{round}"));
+        let words = ["cancel", "failure"]
+            .map(|it| format!("--orchestration a --on-{it} h{round} --undoes=no"));
         let (first, second) = tokio::join!(rule(&server, &words[0]), rule(&server, &words[1]));
         first.code(0);
         second.code(0);
-        let expected =
-            json!({ "on_cancel": format!("h{round}"), "on_failure": format!("h{round}") });
+        let expected = json!({ "on_cancel": format!("h{round}"), "on_failure": format!("h{round}"), "undoes": false });
         assert_eq!(read(&server, "hub export").await["orchestrations"]["a"], expected);
     }
 }
@@ -213,6 +217,7 @@ async fn a_mistake_names_its_flag_and_changes_nothing() {
 #[cfg_attr(windows, ignore = "needs a Unix terminal")]
 async fn a_shorter_idle_time_needs_consent() {
     let server = shop().await;
+    read(&server, "entity signal @chat@1 add").await;
     let words = "hub rule shop --entity @Chat@ --idle 1d";
     line(&server, words).await.code(2).says("idle entities named chat are deleted after 1d");
     at_terminal(&server, words, "n").await.code(2);
@@ -225,6 +230,6 @@ async fn a_shorter_idle_time_needs_consent() {
 #[tokio::test]
 async fn a_file_warns_that_never_is_the_name_of_a_handler() {
     let server = shop().await;
-    let file = SHOP.replace("\"undo_order\"\nundoes = true", "\"never\"");
+    let file = SHOP.replace("\"undo_order\"\nundoes = true", "\"never\"\nundoes = false");
     hub(&server, "apply", file).await.code(0).says("for no handler, write off");
 }

@@ -14,6 +14,7 @@ async fn a_node_starts_only_with_its_file() {
     assert_eq!(export(&server, "shop").await, SHOP);
     server.wait_for_log("TaskHub=shop").await;
     read(&server, "hub limit --activity charge --pause").await;
+    read(&server, "instance start order").await;
     line(&server, "config check --apply hub.toml --join 127.0.0.1:1")
         .await
         .code(1)

@@ -196,7 +196,9 @@ async fn no_worker_gets_an_attempt_that_was_waiting_when_a_timer_fired() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_cancel_waits_for_no_attempt_and_its_handler_learns_of_the_step() {
     let server = with_rule("--retry-for 1d").await;
-    line(&server, "hub handler default --orchestration Order --on-cancel undo").await.code(0);
+    line(&server, "hub handler default --orchestration Order --on-cancel undo --undoes=no")
+        .await
+        .code(0);
     let (_, mut worker) = server.client_and_worker().await;
     let attempt = begin_payment(&server, &mut worker, "a").await;
     limit(&server, "pay --pause").await;

@@ -237,7 +237,8 @@ def check_chart(packages, _folder):
     import helm_python
 
     def rendered(path, values):
-        return helm_python.Chart.load(str(path)).render(values=values, name="durahub")
+        choices = {"config": {"auth": {"mode": "none"}, "trust_peer_network": True}}
+        return helm_python.Chart.load(str(path)).render(values=values | choices, name="durahub")
 
     # The test builds with `--image`, which must be the only difference from the sources.
     expected = rendered(PROJECT / "deploy/helm/durahub", {"image": {"repository": "registry.test/team/durahub"}})

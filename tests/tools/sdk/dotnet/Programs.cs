@@ -37,6 +37,9 @@ switch (args)
     case ["--deploy", var version, var endpoint]:
         await Deploy.RunAsync(new Hub(endpoint, "default"), version);
         break;
+    case ["--shop", var version, var endpoint]:
+        await Shop.RunAsync(new Hub(endpoint, "default"), version);
+        break;
     case ["--worker", var endpoint, .. var tokenFile]:
         await Worker.RunAsync(endpoint, tokenFile.FirstOrDefault());
         break;
