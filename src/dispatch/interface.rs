@@ -117,9 +117,9 @@ impl Dispatch {
         &self.metrics
     }
 
-    /// Gives the workers time to return and to state their names (R10.17).
-    pub(crate) fn wait_for_names(&self) {
-        self.queues.wait_for_names();
+    /// Gives the workers time to return after a restart, before a name counts as unknown (R4.31, R10.17).
+    pub(crate) fn wait_after_restart(&self) {
+        self.queues.wait_after_restart();
     }
 
     /// Whether a stop must still wait for the work of a worker.

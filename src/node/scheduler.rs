@@ -57,7 +57,7 @@ impl Scheduler {
         );
         let metadata = node.group(GroupId::METADATA).clone();
         if has_task_hubs(&metadata) {
-            dispatch.wait_for_names();
+            dispatch.wait_after_restart();
         }
         let hub_names = metadata.clone();
         let find_hub_name = move |hub| hub_name(&hub_names, hub);

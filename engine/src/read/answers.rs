@@ -49,6 +49,39 @@ pub fn oldest_run(view: &dyn View, hub: u32, status: OrchestrationStatus) -> Opt
     RUNS_BY_END.with((hub, status as u32)).first_key(view).map(|(_, _, cursor)| cursor.time)
 }
 
+/// Requests the number of the replaced runs that a retention would delete.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CountRuns {
+    /// Number of the task hub.
+    #[prost(uint32, tag = "1")]
+    pub hub: u32,
+    /// The status of the runs.
+    #[prost(uint32, tag = "2")]
+    pub status: u32,
+    /// In nanoseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub ended_by: i64,
+}
+
+/// Response to [`CountRuns`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CountRunsAnswer {
+    /// At most [`CountRuns::MAX`].
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+}
+
+impl CountRuns {
+    /// A partition stops counting at this number.
+    pub const MAX: usize = 10_000;
+
+    pub(super) fn answer(&self, view: &dyn View) -> CountRunsAnswer {
+        let prefix = (self.hub, self.status);
+        let rows = RUNS_BY_END.with(prefix).through((prefix, self.ended_by)).limit(Self::MAX);
+        CountRunsAnswer { count: rows.keys(view).len() as u64 }
+    }
+}
+
 impl InstanceRecord {
     /// Returns the first earlier execution that has completed, from the generation `since` on.
     pub fn completed_since(&self, since: u64) -> Option<&EarlierExecution> {

@@ -35,7 +35,7 @@ mod turn;
 pub use actions::next_skip;
 pub use actions::{AT_ONCE, children, next_due, next_due_of_instances, task};
 pub(crate) use actions::{has_unawaited_activities, has_work_to_drop};
-pub use answers::oldest_run;
+pub use answers::{CountRuns, CountRunsAnswer, oldest_run};
 pub use answers::{GetCompletedRun, GetRequestKey, RequestKeyAnswer, request_key};
 pub use counts::{COUNTED_NAMES_MAX, CountsAnswer, GetCounts, counts_are_complete, held_counts};
 pub use counts::{CountByName, CountByNameAnswer};

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_proto::wire::OrchestrationStatus;
 use futures::FutureExt as _;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
@@ -17,7 +18,9 @@ use crate::api::hub_settings::change_of;
 use crate::api::model::{HubView, Instance, InstanceStatus, Time, excerpt, short_error_type};
 use crate::api::pages::{PAGE_MAX, PageToken};
 use crate::api::read_partition;
-use crate::engine::read::{CountByName, ListFilter, ListInstances, TextCondition, TextField};
+use crate::engine::read::{
+    CountByName, CountRuns, ListFilter, ListInstances, TextCondition, TextField,
+};
 use crate::input::choice::most_similar;
 use crate::input::words::{clean, key_and_value, quote, words};
 
@@ -98,7 +101,7 @@ impl HubView {
         Ok(try_join_all(reads).await?.into_iter().map(|it| it.count).sum())
     }
 
-    /// Counts the ended instances and the entities that retention would purge at once because these settings shorten it.
+    /// Counts the ended instances, the replaced runs and the entities that retention would purge at once because these settings shorten it.
     pub(crate) async fn count_expiring(
         &self,
         values: &BTreeMap<String, String>,
@@ -109,20 +112,33 @@ impl HubView {
         let (current, defaults) =
             (self.settings()?.retention, self.api.0.settings.policy.get().retention);
         let mut total = Box::pin(self.count_idle_entities(&change.values)).await?;
-        for (status, new, default) in [
-            (Completed, new.completed, defaults.completed),
-            (Failed, new.failed, defaults.failed),
-            (Terminated, new.terminated, defaults.terminated),
+        for (status, of_runs, new, default) in [
+            (Completed, OrchestrationStatus::Completed, new.completed, defaults.completed),
+            (Failed, OrchestrationStatus::Failed, new.failed, defaults.failed),
+            (Terminated, OrchestrationStatus::Terminated, new.terminated, defaults.terminated),
         ] {
             let new = new.and_then(|it| it.milliseconds.map(Duration::from_millis).or(default));
             let old = Duration::from_millis(current[&status].milliseconds);
             if let Some(new) = new.filter(|new| !new.is_zero() && (old.is_zero() || *new < old)) {
                 let query = format!("status:{} ended:..-{}ms", status.name(), new.as_millis());
                 let Count { count, next } = self.count(&query, "").await?;
-                total = Count { count: total.count + count, next: total.next.or(next) };
+                let runs = Box::pin(self.count_replaced_runs(of_runs, new)).await;
+                total = Count { count: total.count + count + runs, next: total.next.or(next) };
             }
         }
         Ok(total)
+    }
+
+    /// A node of the previous version does not know the query, so a partition without an answer counts nothing.
+    async fn count_replaced_runs(&self, status: OrchestrationStatus, age: Duration) -> u64 {
+        let age = i64::try_from(age.as_nanos()).unwrap_or(i64::MAX);
+        let query = CountRuns {
+            hub: self.id,
+            status: status as u32,
+            ended_by: Time::now().0.saturating_sub(age),
+        };
+        let reads = self.api.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
+        join_all(reads).await.into_iter().flatten().map(|it| it.count).sum()
     }
 
     /// Returns sentences about the words of a filter. For an empty list, they name near matches.

@@ -113,6 +113,9 @@ impl HubQueue {
         self.release_resources(key, &mut lease, run_state);
         if cause == Cause::Done {
             self.record_run_time(key, &lease);
+            if lease.delivery.is_some() {
+                self.streams.record_result(lease.stream, key.kind(), &lease.item.ready_key.class);
+            }
         }
         if run_state == RunState::Unknown {
             self.expect_late_result(&mut lease);

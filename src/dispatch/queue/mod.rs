@@ -221,6 +221,7 @@ impl HubQueue {
         self.resume_at = None;
         self.streams.release_retained_credit(|until, _| until <= now);
         self.streams.stated_names.expire(now);
+        self.streams.absent.expire(now);
         self.sessions.expire(now);
         self.waiting.end_pauses(now);
         self.end_list_wait_if_due();

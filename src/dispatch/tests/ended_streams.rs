@@ -183,6 +183,8 @@ fn a_lease_replaces_the_overdue_time_but_delays_no_lost_item_for_long() {
             busy_hub_with(LeaseTimes { activity: Some(Duration::from_secs(lease)), ..times() });
         record_run(&mut hub, 0);
         break_connection(&mut hub, 1, 0);
+        // The time in which the worker may return ends first.
+        assert_eq!(hub.at(60 * SECOND).process_deadlines(), []);
         assert_eq!(hub.deadline(), Some(end * SECOND));
     }
 }

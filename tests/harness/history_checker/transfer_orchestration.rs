@@ -24,11 +24,11 @@ pub fn next(request: &wire::OrchestratorRequest) -> Result<Vec<wire::Orchestrato
     let parts: Vec<&str> = history.input.split(' ').collect();
     let [instance, from, to, amount, ending] = parts.as_slice() else {
         // After the ending `continue`, the next generation has another input. Its transfer is already done.
-        return Ok(numbered(vec![complete(Status::Completed, "done")]));
+        return Ok(numbered(&history, vec![complete(Status::Completed, "done")]));
     };
     let amount: i64 = amount.parse().map_err(|_| "an amount")?;
     if history.terminated {
-        return Ok(numbered(vec![complete(Status::Terminated, "")]));
+        return Ok(numbered(&history, vec![complete(Status::Terminated, "")]));
     }
     let mut actions = Vec::new();
     let calls = |operation: &str, inputs: [String; 2]| {
@@ -65,7 +65,7 @@ pub fn next(request: &wire::OrchestratorRequest) -> Result<Vec<wire::Orchestrato
         }
         _ => {}
     }
-    Ok(numbered(actions))
+    Ok(numbered(&history, actions))
 }
 
 #[derive(Default)]
@@ -165,9 +165,10 @@ fn complete(status: Status, result: &str) -> Action {
     })
 }
 
-/// The ids must differ only within a turn, because this orchestration does not use them.
-fn numbered(actions: Vec<Action>) -> Vec<wire::OrchestratorAction> {
+/// Continues the ids of the history, as an SDK does. With a used id, the server would hold the orchestration.
+fn numbered(history: &TransferHistory, actions: Vec<Action>) -> Vec<wire::OrchestratorAction> {
     let number =
         |(id, action)| wire::OrchestratorAction { id, orchestrator_action_type: Some(action) };
-    (1..).zip(actions).map(number).collect()
+    let used = i32::from(history.asked) + history.called.len() as i32;
+    (used + 1..).zip(actions).map(number).collect()
 }

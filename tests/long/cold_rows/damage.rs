@@ -201,7 +201,7 @@ async fn cluster_with_cold_orders() -> Cluster {
     cluster.start_members_balanced().await;
     run_orders(&cluster.client(1)).await;
     for id in 1..=3 {
-        until("the folder has the new format", async || format_of(&cluster.data(id)) == 9).await;
+        until("the folder has the new format", async || format_of(&cluster.data(id)) == 10).await;
         compact(cluster.node(id), id);
     }
     cluster

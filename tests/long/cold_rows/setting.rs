@@ -18,7 +18,7 @@ async fn existing_rows_move_and_stay_readable_until_their_purge() {
     let data = server.data_dir();
     run_orders(&server.client()).await;
     compact(&server, 1);
-    assert_eq!((format_of(&data), cold_files(&data)), (9, Vec::new()));
+    assert_eq!((format_of(&data), cold_files(&data)), (10, Vec::new()));
 
     server.set_options(single_node(2));
     server.restart().await;
@@ -77,7 +77,7 @@ async fn restore_writes_cold_files_only_with_the_setting() {
     {
         let mut server = restore(&backups, options, partitions);
         let data = server.data_dir();
-        assert_eq!(format_of(&data), 9);
+        assert_eq!(format_of(&data), 10);
         assert_eq!(!files_with_input(&data, "order-0").is_empty(), is_cold);
         server.restart().await;
         assert_has_orders(&server.client()).await;
@@ -108,7 +108,7 @@ async fn snapshot_becomes_cold_files_only_on_a_node_with_the_setting() {
     *cluster.options_mut(2) = without_setting(cluster.options_mut(2).clone());
     cluster.start_members_balanced().await;
     for id in 1..=3 {
-        until("the folder has the new format", async || format_of(&cluster.data(id)) == 9).await;
+        until("the folder has the new format", async || format_of(&cluster.data(id)) == 10).await;
     }
     for (id, has_cold_files) in [(2, false), (3, true)] {
         get_orders_by_snapshot(&mut cluster, id).await;

@@ -77,7 +77,7 @@ async fn folder_of_format_4_is_indexed_when_the_disk_has_space() {
     }
 
     // Older versions would not find the new histories.
-    until_time(CLUSTER_LIMIT, "the folder has the new format", async || format_of(server) == 9)
+    until_time(CLUSTER_LIMIT, "the folder has the new format", async || format_of(server) == 10)
         .await;
 }
 

@@ -75,6 +75,16 @@ for (const javaScriptEnabled of [true, false]) {
   }, { javaScriptEnabled });
 }
 
+slip("A shorter retention also asks before it deletes a replaced run.", async ({ page, hub, open }) => {
+  await startUntil(hub, "failed", "order", "ShipFlow", { fail: "BookCarrier" });
+  const ended = Date.now();
+  await hub.start("order", "Echo", "second", { replace: ["failed"] });
+  await until("the failed run is a second old", () => Date.now() > ended + 1100);
+  await open("", "Change settings…", { "Keep failed": "1s" });
+  await send(page);
+  await shows(page, "#question", /purges 1 instance/);
+});
+
 slip("A confirmation counts only for the instance that it names.", async ({ page, hub, open }) => {
   const old = [await startUntil(hub, "running", "a", "Approval"), await startUntil(hub, "running", "b", "Approval")];
   await open("", "Start…", { Orchestrator: "Echo", "Instance id": "a", "Replace any instance": true });

@@ -128,6 +128,17 @@ def test_name_that_all_workers_refuse_fails_until_a_worker_has_it(hub):
     assert (hub.end("third"), hub.ledger.effects) == (None, ["insure third"])
 
 
+def test_new_name_waits_for_its_worker_after_a_restart_of_the_server(stored_hub, tmp_path):
+    hub = stored_hub
+    hub.start(policy, "order")
+    hub.stop()
+    hub.serve(f"--data-dir={tmp_path / 'data'}")
+    hub.add_worker([policy])
+    until(lambda: hub.metric("durahub_work_items_returned_total") or hub.status("order") == "failed")
+    hub.add_worker([], ["insure"])
+    assert (hub.end("order"), hub.ledger.effects) == (None, ["insure order"])
+
+
 def test_own_error_that_sounds_like_a_refusal_runs_once(hub):
     class CustomerNotRegistered(Exception):
         pass

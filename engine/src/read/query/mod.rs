@@ -12,12 +12,12 @@ use durahub_proto::{own, wire};
 use prost::Message as _;
 
 use super::{
-    ChildrenAnswer, CountByName, CountByNameAnswer, CountsAnswer, DetailsAnswer, EndState,
-    EntityListFilter, EntityLock, EntitySlice, FindQueuedEvents, GetChildren, GetCompletedRun,
-    GetCounts, GetDetails, GetHeldTurn, GetHolds, GetJobs, GetParent, GetRequestKey, GetSchedules,
-    HeldTurnAnswer, HistoryPart, HoldsAnswer, JobsAnswer, ListFilter, ListRetries, ListSlice,
-    OpenSteps, ParentAnswer, QueuedEventsAnswer, RequestKeyAnswer, RetriesAnswer, TreeNode,
-    TreeNodeRef,
+    ChildrenAnswer, CountByName, CountByNameAnswer, CountRuns, CountRunsAnswer, CountsAnswer,
+    DetailsAnswer, EndState, EntityListFilter, EntityLock, EntitySlice, FindQueuedEvents,
+    GetChildren, GetCompletedRun, GetCounts, GetDetails, GetHeldTurn, GetHolds, GetJobs, GetParent,
+    GetRequestKey, GetSchedules, HeldTurnAnswer, HistoryPart, HoldsAnswer, JobsAnswer, ListFilter,
+    ListRetries, ListSlice, OpenSteps, ParentAnswer, QueuedEventsAnswer, RequestKeyAnswer,
+    RetriesAnswer, TreeNode, TreeNodeRef,
 };
 use crate::repair::{
     Diagnosis, GetDiagnosis, GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer,
@@ -120,6 +120,7 @@ queries! {
     Holds(GetHolds) => HoldsAnswer, "25";
     HeldTurn(GetHeldTurn) => HeldTurnAnswer, "26";
     QueuedEvents(FindQueuedEvents) => QueuedEventsAnswer, "27";
+    CountRuns(CountRuns) => CountRunsAnswer, "28";
 }
 
 impl AnyQuery {

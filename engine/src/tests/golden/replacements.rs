@@ -3,7 +3,7 @@
 use super::commands::command;
 use super::{Entry, record};
 use crate::command::{ReadTime, Restart, Start};
-use crate::read::TreeNode;
+use crate::read::{CountRuns, CountRunsAnswer, TreeNode};
 use crate::state::{EarlierExecution, RestoreMark};
 use crate::{Command, InstanceRecord};
 
@@ -17,7 +17,9 @@ pub(super) fn records() -> Vec<Entry> {
         record(InstanceRecord { replaced_runs, ..Default::default() }, &["9a0800"]),
         record(Start { is_retry: true, ..Default::default() }, &["1200 2801"]),
         record(Restart { is_retry: true, ..Default::default() }, &["1801"]),
+        record(CountRuns { hub: 1, status: 3, ended_by: 4 }, &["0801 1003 1804"]),
+        record(CountRunsAnswer { count: 1 }, &["0801"]),
         record(RestoreMark { resumed: Some(1) }, &["0801"]),
-        record(TreeNode { has_replaced_runs: true, ..Default::default() }, &["7001"]),
+        record(TreeNode { has_replaced_runs: true, ..Default::default() }, &["0a00 7001"]),
     ]
 }

@@ -62,6 +62,7 @@ impl StreamTable {
         self.credit.forget(&stream);
         self.stated_names.stream_ended(&stream.filter, now);
         let leases = stream.leases().cloned().collect();
+        self.absent.stream_ended(stream.names, now);
         let mut worker = stream.worker;
         // The worker may come back with these runs, on a stream that nothing relates to this one.
         if worker.habits.has_few_threads {

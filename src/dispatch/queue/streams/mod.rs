@@ -33,7 +33,7 @@ pub(super) use self::worker::{Run, Start, Worker};
 use self::credit::{Credit, CreditTable};
 use self::ended::EndedStream;
 use self::held_items::LIST_LIFETIME;
-use self::refused_names::RefusedNames;
+use self::refused_names::{AbsentWorkers, LearnedNames};
 use self::stated_names::StatedNames;
 use self::trials::StreamTrials;
 use self::worker::ForgottenRuns;
@@ -113,7 +113,7 @@ pub(crate) struct StreamState {
     pub(super) filter: Arc<WorkItemFilter>,
     pub(super) format: ItemFormat,
     pub(super) held: HeldItems,
-    refused: RefusedNames,
+    names: LearnedNames,
     is_remote: bool,
     origin: Option<StreamOrigin>,
     /// Since when the worker may no longer read this stream.
@@ -166,6 +166,7 @@ pub(crate) struct StreamTable {
     ended: BTreeMap<StreamId, EndedStream>,
     credit: CreditTable,
     pub(super) stated_names: StatedNames,
+    pub(super) absent: AbsentWorkers,
     /// The streams of recent leases that have ended without an answer.
     expired_leases: BTreeMap<LeaseId, StreamId>,
     pub(super) forgotten_runs: ForgottenRuns,
@@ -193,7 +194,7 @@ impl StreamTable {
             filter: equal.map_or_else(|| Arc::new(offer.filter), |stream| stream.filter.clone()),
             format: offer.format,
             held: offer.held,
-            refused: RefusedNames::default(),
+            names: LearnedNames::default(),
             is_remote: offer.is_remote,
             origin: offer.origin,
             unread_since: None,
@@ -262,6 +263,7 @@ impl StreamTable {
             self.credit.next_release(),
             self.list_wait.map(|it| it.until),
             self.stated_names.next_deadline(),
+            self.absent.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

@@ -2,51 +2,88 @@
 //!
 //! A deploy adds the activity `insure`, and a thousand old workers still run. Each of them refuses one `insure`, and then leaves
 //! this name to the others. Once all workers have refused a name, all get it again, so that its items fail instead of waiting.
+//!
+//! But the only new worker may just be reconnecting, and the old ones would fail the whole backlog meanwhile. So a worker that has run
+//! a name has [`RESTART_TIME`] to return. So has any worker after a restart of this node, which has forgotten who knows what.
 
+use std::collections::VecDeque;
 use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
 
-use super::{StreamId, StreamState, StreamTable};
+use super::{RESTART_TIME, StreamId, StreamState, StreamTable};
 use crate::collections::HashSet;
-use crate::dispatch::queue::WorkKind;
 use crate::dispatch::queue::waiting::ReadyKey;
+use crate::dispatch::queue::{Uptime, WorkKind};
 use crate::engine::WorkClass;
 
-/// A program can build its names from ids. A stream with more refused names forgets them, and refuses them once more.
+/// A program can build its names from ids. A stream with more names forgets them, and learns them again.
 const NAMES_MAX: usize = 1024;
 
-/// Hashes of the kind, the name and the version.
+/// What the answers of a stream have shown. A name is the hash of its kind, its text and its version.
 #[derive(Default)]
-pub(super) struct RefusedNames {
-    hashes: HashSet<u64>,
+pub(super) struct LearnedNames {
+    refused: HashSet<u64>,
     /// Equal for streams that have refused the same names.
     digest: u64,
+    /// The names for which the worker has returned a result of its own code.
+    known: HashSet<u64>,
+}
+
+/// The workers without a stream that may soon open one.
+#[derive(Default)]
+pub(crate) struct AbsentWorkers {
+    /// The known names of each ended stream, by the time at which they stop counting.
+    ended: VecDeque<(Uptime, HashSet<u64>)>,
+    /// Until this time, a worker for any name may return.
+    pub(crate) unknown_until: Option<Uptime>,
+}
+
+impl AbsentWorkers {
+    pub(super) fn stream_ended(&mut self, names: LearnedNames, now: Uptime) {
+        if !names.known.is_empty() {
+            self.ended.push_back((now + RESTART_TIME, names.known));
+        }
+    }
+
+    fn may_know(&self, kind: WorkKind, class: &WorkClass) -> bool {
+        let hash = hash_of(kind, class);
+        self.unknown_until.is_some() || self.ended.iter().any(|(_, known)| known.contains(&hash))
+    }
+
+    pub(crate) fn expire(&mut self, now: Uptime) {
+        self.unknown_until.take_if(|until| *until <= now);
+        while self.ended.pop_front_if(|(until, _)| *until <= now).is_some() {}
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Uptime> {
+        self.ended.front().map(|(until, _)| *until).into_iter().chain(self.unknown_until).min()
+    }
 }
 
 fn hash_of(kind: WorkKind, class: &WorkClass) -> u64 {
     FixedState::default().hash_one((kind, &class.name, &class.version))
 }
 
-impl RefusedNames {
-    fn add(&mut self, kind: WorkKind, class: &WorkClass) {
-        if self.hashes.len() >= NAMES_MAX {
-            *self = RefusedNames::default();
+impl LearnedNames {
+    fn add_refused(&mut self, kind: WorkKind, class: &WorkClass) {
+        if self.refused.len() >= NAMES_MAX {
+            (self.refused, self.digest) = Default::default();
         }
         let hash = hash_of(kind, class);
-        if self.hashes.insert(hash) {
+        if self.refused.insert(hash) {
             self.digest ^= hash;
         }
     }
 
-    pub(super) fn contains(&self, kind: WorkKind, class: &WorkClass) -> bool {
-        !self.hashes.is_empty() && self.hashes.contains(&hash_of(kind, class))
+    pub(super) fn has_refused(&self, kind: WorkKind, class: &WorkClass) -> bool {
+        !self.refused.is_empty() && self.refused.contains(&hash_of(kind, class))
     }
 }
 
 impl StreamState {
     pub(crate) fn refusals_digest(&self) -> u64 {
-        self.refused.digest
+        self.names.digest
     }
 }
 
@@ -54,17 +91,30 @@ impl StreamTable {
     /// Records that a stream has refused an item. Returns whether no other worker is left that may know its name.
     pub(crate) fn record_refusal(&mut self, id: StreamId, kind: WorkKind, item: &ReadyKey) -> bool {
         // The successor of a worker that has stopped may know the name.
-        let is_open = self.change(id, |stream| stream.refused.add(kind, &item.class)).is_some();
+        let is_open =
+            self.change(id, |stream| stream.names.add_refused(kind, &item.class)).is_some();
         is_open && !self.may_know(kind, item)
+    }
+
+    /// Records that the result of an item is stored. That result can be the last refusal.
+    pub(crate) fn record_result(&mut self, id: StreamId, kind: WorkKind, class: &WorkClass) {
+        let Some(StreamState { names, .. }) = self.open.get_mut(&id) else { return };
+        if names.known.len() >= NAMES_MAX {
+            names.known.clear();
+        }
+        if !names.has_refused(kind, class) {
+            names.known.insert(hash_of(kind, class));
+        }
     }
 
     /// Whether any worker may know the name of an item. The newest workers are the likeliest.
     pub(super) fn may_know(&self, kind: WorkKind, item: &ReadyKey) -> bool {
-        self.open.values().rev().any(|stream| {
-            !stream.refused.contains(kind, &item.class)
+        let is_connected = self.open.values().rev().any(|stream| {
+            !stream.names.has_refused(kind, &item.class)
                 && !stream.filter.lacks(kind, &item.class)
                 && !(kind == WorkKind::Entity && stream.format.takes_no_entities)
                 && stream.fits(kind, item)
-        })
+        });
+        is_connected || self.absent.may_know(kind, &item.class)
     }
 }

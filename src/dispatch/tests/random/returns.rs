@@ -45,6 +45,30 @@ fn only_a_name_that_no_worker_knows_fails_during_a_deploy() {
 }
 
 #[test]
+fn a_name_waits_a_minute_for_its_only_worker_to_return() {
+    run_cases(10, |world| {
+        let mut old = world.start_worker_without(&["insure"], 300);
+        for _ in 0..6 {
+            let new = world.start_worker();
+            (0..30).for_each(|_| _ = world.add_activity("insure", 0));
+            world.run_until("each leader has a result", MINUTE, World::are_healthy_jobs_done);
+            world.kill_worker(new);
+            if world.random.bool() {
+                world.kill_worker(old);
+                world.restart_nodes();
+                old = world.start_worker_without(&["insure"], 300);
+            }
+            (0..10).for_each(|_| _ = world.add_activity("insure", 0));
+            let absence = world.random.i64(0..MINUTE);
+            world.run_for(absence);
+        }
+        assert!(world.jobs.iter().all(|it| !it.is_refused));
+        world.run_until("the rest fails", MINUTE + SECOND, World::are_healthy_jobs_done);
+        assert_eq!(world.jobs.iter().filter(|it| it.is_refused).count(), 10);
+    });
+}
+
+#[test]
 fn many_old_workers_refuse_a_new_name_once_for_each_leader() {
     run_cases(6, |world| {
         (0..100).for_each(|_| _ = world.start_worker_without(&["insure"], 1));

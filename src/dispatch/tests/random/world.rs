@@ -167,6 +167,7 @@ impl World {
             let old = std::mem::replace(node, new_node());
             node.at(self.now).rules.limits = old.rules.limits;
             node.wait_for_names(Uptime(self.now) + RESTART_TIME);
+            node.wait_for_absent_workers(Uptime(self.now) + RESTART_TIME);
         }
         for job in self.jobs.iter().filter(|it| it.done.or(it.timed_out).is_none()) {
             self.nodes[job.node].mark_found(&job.key, job.class.clone(), WallTime(0));
