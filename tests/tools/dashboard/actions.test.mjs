@@ -63,6 +63,9 @@ for (const [mode, options] of MODES) {
       const values = { Orchestrator: "Echo", Input: `\n${TEXT}\n`, "Instance id": "taken", Tags: "a=b" };
       await fill(page, { ...values, "Replace an ended": true });
       if (options.javaScriptEnabled !== false) await shows(page, "#not-json", /not JSON/);
+      await button(page, "Start").click();
+      await shows(page, "#action .problem", /input is not JSON/);
+      await fill(page, { "This text is not JSON": true });
       for (const [time, problem] of [["soon", /^Start time: write/], ["10m", /already exists/]]) {
         await fill(page, { "Start time": time });
         await button(page, "Start").click();

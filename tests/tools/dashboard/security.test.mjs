@@ -118,7 +118,8 @@ test("each form requires its role", async () => {
   for (const [name, users] of forms) {
     const route = `/hubs/forms/${name}?id=${["call", "purge-entity", "delete-entity"].includes(name) ? "@a@b" : "a"}&${query}${{ reset: "&to=0", step: "&do=fire", handler: "&on-cancel=undo&undoes=no", "limit-set": "&concurrent=1" }[name] ?? ""}`;
     await checkRoles(users, [200, 404], route);
-    await checkRoles(users, [302, 404, 409], route, { form });
+    // The form `start` has made `forms` the name of an orchestration, so a limit for such an activity would ask first.
+    await checkRoles(users, [302, 404, 409], route, { form: name.startsWith("limit") ? { name: "charge" } : form });
   }
   // The task hub in the query only chooses the navigation bar, and gives no permission.
   await checkRoles(OPERATE, [404], "/forms/start?taskhub=shop", { form });
@@ -481,7 +482,7 @@ test("with a session key, a login has a small cookie, outlasts its ID token, and
 // --- Operation ---
 
 test("the audit log has each change and each denial, but no payload and no token", async () => {
-  await server.page("contributor", "/hubs/audit/start", { form: { name: "Flow", instance: "a", payload: SECRET } });
+  await server.page("contributor", "/hubs/audit/start", { form: { name: "Flow", instance: "a", payload: SECRET, raw: "yes" } });
   await server.page("reader", "/hubs/audit/orchestrations/a");
   await server.page("reader", "/hubs/audit/terminate?id=a", { form: {} });
   await server.page("worker", "/hubs/audit");

@@ -1,5 +1,6 @@
 """Extends the rig of the holds with restarts, logs and metrics, and with workers that know only some names and state none."""
 
+import json
 import re
 import subprocess
 import threading
@@ -34,6 +35,12 @@ class DefaultHub(HoldHub):
 
     def log(self):
         return (self.directory / "server.log").read_text()
+
+    def rest(self, method, path, body=None):
+        url, headers = f"{self.dashboard}/api/v1/hubs/default{path}", {"Content-Type": "application/json"}
+        request = urllib.request.Request(url, body and json.dumps(body).encode(), headers, method=method)
+        with urllib.request.urlopen(request, timeout=LIMIT) as response:
+            return json.loads(response.read() or "null")
 
     def metric(self, beginning):
         with urllib.request.urlopen(f"{self.dashboard}/metrics", timeout=LIMIT) as response:

@@ -7,8 +7,9 @@ import pytest
 from default_rig import DefaultHub
 from durabletask import task
 from durabletask.extensions import history_export
-from rig import REFUSED, until
+from rig import until
 
+USAGE = 2
 # A step of the retention deletes this many instances of a partition.
 RETENTION_STEP = 256
 
@@ -37,19 +38,25 @@ def quick(ctx, _):
 
 
 def test_corrected_retention_stops_deleting(cleanup, tmp_path):
-    hub, stored = DefaultHub(cleanup, tmp_path, f"--data-dir={tmp_path / 'data'}", "--partitions=1"), 12000
-    hub.run(f"bench sequence --task-hub default --instances {stored} --activities 1 --keep")
-    hub.run("hub set default --keep-completed 1s --yes")
-    until(lambda: hub.count("status:completed") < stored)
-    hub.run("hub set default --keep-completed 365d")
-    corrected = hub.count("status:completed")
+    hub, stored = DefaultHub(cleanup, tmp_path, f"--data-dir={tmp_path / 'data'}", "--partitions=1"), 6000
+
+    def completed():
+        return hub.rest("GET", "/count?q=status:completed")["count"]
+
+    for _ in range(stored // 1000):
+        hub.run("bench sequence --task-hub default --instances 1000 --activities 1 --keep")
+    # A command would take longer to start than a step of the retention.
+    hub.rest("PATCH", "/settings", {"keep-completed": "1s"})
+    until(lambda: completed() < stored)
+    hub.rest("PATCH", "/settings", {"keep-completed": "365d"})
+    corrected = completed()
     assert corrected > 2 * RETENTION_STEP, "the correction came too late to show anything"
     # A later pass shows that the one before has ended.
     hub.run("hub set default --keep-terminated 1s --yes")
     hub.run("instance start nobody --id marker")
     hub.run("instance terminate marker")
     until(lambda: hub.status("marker") is None)
-    assert corrected - hub.count("status:completed") <= RETENTION_STEP
+    assert corrected - completed() <= RETENTION_STEP
 
 
 def deploy_with_receipts(hub, *orchestrators):
@@ -212,7 +219,7 @@ def test_file_of_init_keeps_failed_instances_and_needs_no_consent_while_empty(cl
     hub.add_worker([declined, quick])
     hub.start(declined, "order")
     assert hub.end("order") == "failed"
-    assert "consent" in hub.apply(text.replace('"30d"', '"1s"'), code=REFUSED)
+    assert "add --yes" in hub.apply(text.replace('"30d"', '"1s"'), code=USAGE)
     hub.run("hub set default --keep-completed 1s --yes")
     for _ in range(2):
         hub.start(quick, "marker")

@@ -84,7 +84,7 @@ async fn wait_until_validated(client: &Client, id: &str) {
 
 async fn bad_deploy(sdk: Sdk) {
     sdk.install();
-    let server = TestServer::start().await;
+    let server = TestServer::start_with_args(&["--on-nondeterminism=fail"]).await;
     let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
     let mut workers = Workers::new(&endpoint, None);
     let good = deploy(&mut workers, &sdk, "good", &endpoint).await;
@@ -120,7 +120,7 @@ async fn bad_deploy(sdk: Sdk) {
         assert!(report["broken"][0]["reason"].as_str().unwrap().contains(reason), "{report}");
     }
 
-    // By default the child fails. Its error does not hold the parent.
+    // With the setting `fail`, the child fails. Its error does not hold the parent.
     let bad = deploy(&mut workers, &sdk, "bad", &endpoint).await;
     client.suspend("parent").await;
     client.raise("child", "go", "null").await;
@@ -147,7 +147,7 @@ async fn bad_deploy(sdk: Sdk) {
 /// R4.26, R4.27.
 async fn throwing_deploy(sdk: Sdk) {
     sdk.install();
-    let server = TestServer::start().await;
+    let server = TestServer::start_with_args(&["--on-nondeterminism=fail"]).await;
     let (client, endpoint) = (server.client(), server.addresses.grpc.to_string());
     let mut workers = Workers::new(&endpoint, None);
     let good = deploy(&mut workers, &sdk, "good", &endpoint).await;

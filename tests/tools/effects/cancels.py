@@ -112,7 +112,7 @@ class CancelCase(Case):
             if self.cancel(root):
                 self.queued |= queued
         finally:
-            self.hub.send(*(("POST", "/limits/activity/*/resume") if self.has_retries else ("DELETE", "/limits/activity/*")))
+            self.hub.send("POST", "/limits/activity/*/resume")
 
     def count_requests(self, instance):
         return sum(it in REQUESTS for it in kinds(self.hub.events(instance)))

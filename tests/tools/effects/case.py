@@ -485,6 +485,8 @@ class Case:
             if limit["settings"].get("once"):
                 self.hub.send("PUT", path, {"once": False})
             self.hub.send("DELETE", path)
+            if limit["isPaused"]:
+                self.hub.send("POST", f"{path}/resume")
         while instances := self.hub.instances():
             for instance in instances.values():
                 try:

@@ -90,7 +90,9 @@ class HubWithKills(Hub):
             except (OSError, http.client.HTTPException):
                 time.sleep(0.2)
             except Refused as error:
-                if attempt > 0 and (method, error.status) == ("DELETE", 404):
+                # The resume of a name without a limit removes its entry.
+                removes = method == "DELETE" or path.startswith("/limits/") and path.endswith("/resume")
+                if attempt > 0 and removes and error.status == 404:
                     return None
                 # A node that has just started does not know the versions of the others yet.
                 if "finish the upgrade" not in str(error):

@@ -140,7 +140,7 @@ class LedgerCase(Case):
             self.note(f"queued_{min(self.resend(), 1)}")
             self.cancel(target)
         finally:
-            self.hub.send("DELETE", "/limits/activity/charge")
+            self.hub.send("POST", "/limits/activity/charge/resume")
 
     def resend(self):
         return self.hub.send("POST", "/activities/*/resend")["count"]

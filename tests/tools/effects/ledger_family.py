@@ -172,7 +172,7 @@ class FamilyCase(LedgerCase):
         options = {"startOver": True}
         for _ in range(2):
             self.make_pass(self.top, options)
-        self.hub.send("DELETE", "/limits/activity/refund")
+        self.hub.send("POST", "/limits/activity/refund/resume")
         self.repair_and_review()
 
     def wait_for(self, part, status):

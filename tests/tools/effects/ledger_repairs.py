@@ -93,7 +93,7 @@ class RepairCase(LedgerCase):
             if fault == "pause":
                 self.hub.send("POST", f"/limits/activity/{name}/pause")
             elif self.fault == "pause":
-                self.hub.send("DELETE", f"/limits/activity/{name}")
+                self.hub.send("POST", f"/limits/activity/{name}/resume")
         self.fault = fault
         self.change_world(broken={"deploy": ["handler"], "outage": ["refund"]}.get(fault, []))
 
@@ -292,7 +292,7 @@ class RepairCase(LedgerCase):
     def check_fees(self):
         """No fee has left the queue so far. So one that was refunded must have been dropped."""
         refunded = {tuple(words[1:]) for words in self.lines() if words[0] == "refund" and words[3].startswith("payment")}
-        self.hub.send("DELETE", "/limits/activity/fee")
+        self.hub.send("POST", "/limits/activity/fee/resume")
         if refunded:
             self.note("refunded_fee")
             time.sleep(0.5)

@@ -90,7 +90,7 @@ async fn a_limit_of_zero_stops_each_kind_of_work(sdk: Sdk) {
 
         // The entity gets a real limit, so that its permits are tested too.
         let change = if kind == "entity" { "--concurrent 1" } else { "--lift" };
-        operator.text(&format!("hub limit default {name} {change}"));
+        operator.text(&format!("hub limit default {name} {change} --resume"));
         assert_eq!(application.result(kind), expected);
     }
     application.start_instance("count", "again", json!(null), json!({}));

@@ -201,6 +201,7 @@ public sealed class DurahubTests(DurahubTests.Fixture shared) : IClassFixture<Du
     {
         string hub = "";
         await using DtfxApp app = await DtfxApp.On(Endpoint, options => hub = options.TaskHub!).StartAsync();
+        await shared.Node.AskAsync("hub", "set", hub, "--on-nondeterminism", "fail");
         int turns = 0;
         app.Orchestration("Child", flow => ++turns == 1 ? flow.CallAsync<string>("Echo", "") : flow.CallAsync<string>("Other", ""));
         app.Orchestration("Parent", flow => flow.Context.CreateSubOrchestrationInstance<string>("Child", "", "Child", 0));
