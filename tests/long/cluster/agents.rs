@@ -75,7 +75,7 @@ async fn agents_and_http_calls_continue_after_the_previous_version() {
     client.start("agent", "Agent", "").await;
     think_three_times(&client).await;
     // Each node leads a partition with some of them, and all replicas must decide alike.
-    assert_eq!(run_monitors(&cluster, "old", 2).await, vec![("called".into(), true); 6]);
+    assert_eq!(run_monitors(&cluster, "old", 1).await, vec![("called".into(), true); 6]);
 
     cluster.terminate(3).await;
     cluster.options_mut(3).program = None;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use durahub_proto::wire::OrchestrationStatus::Failed;
 use harness::actions::{complete, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
@@ -61,8 +62,10 @@ async fn compensations_and_repairs_work_beside_the_previous_version() {
     let _worker = program(&is_down).run(&client, options);
     expect(&cluster, 0, "hub handler default --orchestration Payout --on-failure undo --undoes");
     for name in ["repaired", "waived"] {
-        client.start(name, "Run", &format!("{name}-payout")).await;
-        client.wait(name).await;
+        // The run itself waits for the refund.
+        let payout = format!("{name}-payout");
+        client.start(name, "Run", &payout).await;
+        client.wait_status(&payout, Failed).await;
     }
     client.start("hasty", "Hasty", "").await;
     client.wait("hasty").await;
@@ -75,6 +78,7 @@ async fn compensations_and_repairs_work_beside_the_previous_version() {
     assert!(expect(&cluster, 4, "instance restart repaired").contains("the rule once"));
     expect(&cluster, 4, "instance purge waived-payout");
     expect(&cluster, 0, "instance waive waived-payout");
+    client.wait_status("waived", Failed).await;
     expect(&cluster, 0, "instance purge waived-payout");
 
     assert!(expect(&cluster, 0, "instance steps hasty").contains("open, not awaited"));

@@ -65,7 +65,7 @@ async fn setting_takes_effect_while_a_member_of_the_previous_version_is_dead() {
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     run_orders(&cluster.client(1)).await;
-    until("node 1 knows all versions", async || format_of(&cluster.data(1)) == 7).await;
+    until("node 1 knows all versions", async || format_of(&cluster.data(1)) == 9).await;
     let [reason] = wait_reasons(&cluster).try_into().unwrap();
     assert!(reason.starts_with("the features") && reason.ends_with("upgrade it."), "{reason}");
 
@@ -74,5 +74,5 @@ async fn setting_takes_effect_while_a_member_of_the_previous_version_is_dead() {
     cluster.options_mut(1).use_cold_rows(MOVE_BYTES);
     cluster.restart(1).await;
     until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, 1)).await;
-    assert_eq!(format_of(&cluster.data(1)), 8, "node 3 may return, and the others be rolled back");
+    assert_eq!(format_of(&cluster.data(1)), 9, "node 3 may return, and the others be rolled back");
 }

@@ -125,7 +125,7 @@ async fn rows_move_beside_the_previous_version_and_survive_a_rollback() {
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     for id in 1..=3 {
-        until("the folder has format 8", async || format_of(&cluster.data(id)) == 8).await;
+        until("the folder has format 9", async || format_of(&cluster.data(id)) == 9).await;
     }
 
     // Node 1 gets its rows from a snapshot, and node 2 from its log.

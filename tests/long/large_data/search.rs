@@ -94,7 +94,7 @@ async fn index_and_custom_status_work_beside_the_previous_version() {
     assert_eq!(count.trim(), sleeping.len().to_string());
     let all = search(cluster.node(1), "").await;
     for server in [1, 2, 3].map(|id| cluster.node(id)) {
-        let is_upgraded = async || server.metric(INDEX).await == 1.0 && format_of(server) == 7;
+        let is_upgraded = async || server.metric(INDEX).await == 1.0 && format_of(server) == 9;
         until_time(CLUSTER_LIMIT, "the node has the index", is_upgraded).await;
         assert_eq!(search(server, "tag:region=eu").await, all);
         assert_eq!(search(server, "custom:renewal").await, search(server, "status:running").await);

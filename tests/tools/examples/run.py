@@ -175,7 +175,7 @@ def main() -> None:
                 process.wait_until_ready()
         run.hub.run("hub", "apply", "examples/shop/hub.toml", "--wait=1m")
         # The file would override the short retention of the nodes.
-        run.hub.run("hub", "set", "default", "--keep-completed=default")
+        run.hub.run("hub", "set", "default", "--keep-completed=default", "--keep-terminated=default")
         run.play()
         problems = run.check()
     if problems:

@@ -817,7 +817,7 @@ programs.queries = async (hub) => {
       listed.push(...page.values);
       [pages, lastInstanceKey] = [pages + 1, page.continuationToken];
     } while (lastInstanceKey);
-    equal([[...listed].sort(), pages], [mine, 3], "ids of ended ones (R2.83)");
+    equal([[...listed].sort(), pages], [mine, 4], "ids of ended ones, and a last empty page (R2.83)");
     const failed = await client.listInstanceIds({ runtimeStatus: [Status.FAILED] });
     equal([...failed.values], listed.filter((id) => bad.includes(id)), "failed ones");
     equal([...(await client.listInstanceIds({ completedTimeTo: before })).values], [], "ended before");

@@ -955,7 +955,7 @@ def queries(hub: Hub):
             pages, token = pages + 1, page.continuation_token
             if not token:
                 break
-        equal((sorted(listed), pages), (mine, 3), "ids of ended ones (R2.83)")
+        equal((sorted(listed), pages), (mine, 4), "ids of ended ones, and a last empty page (R2.83)")
         equal(client.list_instance_ids(runtime_status=[failed]).items, [it for it in listed if it in bad], "failed ones")
         equal(client.list_instance_ids(completed_time_to=before).items, [], "ended before")
         client.raise_orchestration_event("Q-waits", "go")
