@@ -226,7 +226,8 @@ fn check_undoes(
     typed: &[(&FileOption, &str)],
 ) -> Result<(), String> {
     if !typed.iter().any(|(it, _)| it.key == UNDOES) {
-        return match options::has_new_handler(at, new, old.get(at).unwrap_or(&Entry::default())) {
+        let missing = Entry::default();
+        return match options::has_new_handler(at, new, old.get(at).unwrap_or(&missing)) {
             true => Err(format!(
                 "--undoes: is missing; add --undoes if the handlers of {} undo steps, such as a refund does, \
                  --undoes=on_cancel or --undoes=on_failure if one of them does, or --undoes=no",

@@ -110,10 +110,10 @@ impl StreamTable {
     /// Whether any worker may know the name of an item. The newest workers are the likeliest.
     pub(super) fn may_know(&self, kind: WorkKind, item: &ReadyKey) -> bool {
         let is_connected = self.open.values().rev().any(|stream| {
-            !stream.names.has_refused(kind, &item.class)
-                && !stream.filter.lacks(kind, &item.class)
-                && !(kind == WorkKind::Entity && stream.format.takes_no_entities)
-                && stream.fits(kind, item)
+            let lacks_name = stream.names.has_refused(kind, &item.class)
+                || stream.filter.lacks(kind, &item.class);
+            let takes_kind = kind != WorkKind::Entity || !stream.format.takes_no_entities;
+            !lacks_name && takes_kind && stream.fits(kind, item)
         });
         is_connected || self.absent.may_know(kind, &item.class)
     }
