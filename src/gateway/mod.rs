@@ -52,6 +52,12 @@ pub(crate) use services::routes;
 /// Result of a gRPC method.
 type RpcResult<T> = Result<Response<T>, Status>;
 
+/// Whether a call has passed through a gRPC proxy, which usually adds one of these headers.
+fn is_forwarded(headers: &MetadataMap) -> bool {
+    let names = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
+    names.into_iter().any(|name| headers.contains_key(name))
+}
+
 /// Returns the name of the task hub from the headers of a call.
 fn hub_name(headers: &MetadataMap) -> Result<&str, Status> {
     match headers.get("taskhub") {

@@ -8,6 +8,7 @@ use durahub_proto::peer::admin_server::AdminServer;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
+use super::is_forwarded;
 use crate::auth::{AuditSubject, Requirement, rpc};
 use crate::tls::ConnectionInfo;
 
@@ -41,7 +42,7 @@ impl AdminAuthorizer for ChangePolicy {
         &self,
         method: &str,
         subject: &str,
-        _: &MetadataMap,
+        headers: &MetadataMap,
         extensions: &Extensions,
     ) -> Result<(), Status> {
         AuditSubject::of(extensions).set_instance(subject);
@@ -49,13 +50,15 @@ impl AdminAuthorizer for ChangePolicy {
         if rule.is_some_and(|rule| rule.needs == Requirement::Observe) {
             return Ok(());
         }
-        let is_local = extensions.get().is_some_and(ConnectionInfo::is_local);
+        // A proxy on this machine connects from loopback, but its clients can be anywhere.
+        let is_local =
+            extensions.get().is_some_and(ConnectionInfo::is_local) && !is_forwarded(headers);
         match self {
             ChangePolicy::ByRole => Ok(()),
             ChangePolicy::LoopbackOnly if is_local => Ok(()),
             ChangePolicy::LoopbackOnly => Err(Status::unauthenticated(
-                "without auth.mode, this port accepts changes of the cluster and backups only from the node's machine: \
-                 run the command there, or send it to the peer port (--endpoint http://HOST:8083)",
+                "without authentication, this port accepts changes of the cluster and backups only from the node's machine: \
+                 run the command there without a proxy, or send it to an open peer port (--endpoint http://HOST:8083)",
             )),
             ChangePolicy::Refused => Err(Status::unauthenticated(
                 "this call needs a certificate that the nodes trust: send it to the peer port (--endpoint \
@@ -78,5 +81,13 @@ mod tests {
         };
         assert!(is_admitted("Drain", "127.0.0.1:1") && is_admitted("Status", "192.0.2.1:1"));
         assert!(!is_admitted("Drain", "192.0.2.1:1"));
+    }
+
+    #[test]
+    fn client_of_a_proxy_on_this_machine_is_not_local() {
+        let (mut headers, mut extensions) = (MetadataMap::new(), Extensions::new());
+        headers.insert("x-forwarded-for", "192.0.2.1".parse().expect("a header"));
+        extensions.insert(ConnectionInfo::new("127.0.0.1:1".parse().expect("an address"), None));
+        assert!(ChangePolicy::LoopbackOnly.admit("Drain", "", &headers, &extensions).is_err());
     }
 }

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use tonic::{Code, Request, Response, Status};
 
 use super::encoded_streams::Messages;
-use super::{RpcResult, resolve_hub, worker_names};
+use super::{RpcResult, is_forwarded, resolve_hub, worker_names};
 use crate::api::{Api, NodeStopping, OutgoingItem, StreamRequest, WorkerInfo};
 use crate::auth::{Identity, StreamAccess};
 use crate::tls::ConnectionInfo;
@@ -20,8 +20,6 @@ use crate::tls::ConnectionInfo;
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// The name, the SDK and the identity of a worker are each truncated to this number of characters.
 const WORKER_TEXT_MAX: usize = 200;
-/// A gRPC proxy usually adds one of these headers.
-const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarded-proto"];
 
 pub(super) async fn open(
     api: Api,
@@ -115,8 +113,7 @@ fn worker_lost(
     request: &Request<wire::GetWorkItemsRequest>,
     access: Option<StreamAccess>,
 ) -> Option<impl Future<Output = String> + Send + use<>> {
-    let is_proxy = PROXY_HEADERS.iter().any(|name| request.metadata().contains_key(*name));
-    if is_proxy {
+    if is_forwarded(request.metadata()) {
         return None;
     }
     let mut end = request.extensions().get::<ConnectionInfo>()?.end.subscribe();
