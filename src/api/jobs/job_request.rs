@@ -31,7 +31,7 @@ pub(crate) struct JobRequest {
     /// The action.
     #[arg(value_parser = action_parser())]
     pub(crate) action: Action,
-    /// The filter, such as `status:failed ended:-1h`. The empty text matches all orchestrations.
+    /// The filter, such as `status:failed ended:-1h`. `id:*` matches all orchestrations. Only a dry run accepts the empty text.
     #[schema(example = "status:failed")]
     #[arg(skip)]
     pub(crate) q: String,
@@ -103,6 +103,9 @@ fn action_parser() -> impl TypedValueParser<Value = Action> {
 }
 
 impl JobRequest {
+    /// The filter with which a client of the REST API selects the whole task hub.
+    pub(crate) const ALL: &str = "id:*";
+
     /// A job that applies an action to all matches of the filter `q`.
     pub(crate) fn new(request: ActionRequest, q: String) -> JobRequest {
         let job = JobRequest { action: request.action(), q, ..JobRequest::default() };

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use tonic::Status;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
@@ -32,8 +33,11 @@ async fn list_jobs(request: ApiRequest) -> Answer<Items<Job>> {
     responses((status = 201, body = CreatedJob), (status = 200, body = DryRun, description = "A dry run.")))]
 async fn create_job(request: ApiRequest) -> Result<Response, Problem> {
     let job: JobRequest = request.json()?;
-    if job.q.trim().is_empty() {
-        request.warn("q is empty, so the job applies to the whole task hub; it begins after ten seconds, and POST jobs/NUMBER/stop ends it");
+    // A script with an unset variable must not purge the whole task hub.
+    if job.q.trim().is_empty() && !job.dry_run {
+        let text =
+            format!("q: is empty; write a filter, or {} for the whole task hub", JobRequest::ALL);
+        return Err(Status::invalid_argument(text).into());
     }
     if job.dry_run {
         let hub = request.hub().await?;

@@ -251,11 +251,6 @@ async fn a_request_that_is_probably_not_meant_gets_a_warning() {
         (of_a("events/e").wait(5), 204, "does not wait"),
         (of_a("terminate").key("k"), 204, "ignores Idempotency-Key"),
         (of_a("restart").key("k"), 200, "ignores Idempotency-Key"),
-        (
-            Request::new("POST /jobs", json!({ "action": "suspend", "q": " " })),
-            201,
-            "whole task hub",
-        ),
     ] {
         request.send(server.addresses.http).await.warns(status, warning);
     }

@@ -115,7 +115,7 @@ test("every node shows the workers, the refused names and the counts of the whol
 test("a job continues when the leader of the metadata is killed", async () => {
   const first = await nodes[1].hub("events");
   const ids = await startMany(first, "Approval", 150);
-  await first.api("POST", "/jobs", { action: "raise", q: "", event: "approve", rate: 15 });
+  await first.api("POST", "/jobs", { action: "raise", q: "id:*", event: "approve", rate: 15 });
   await untilReaches("the progress", 10, async () => (await first.api("GET", "/jobs/1")).changed);
   const leader = await until("the metadata has a leader", async () => (await cluster()).partitions[0].leader);
   await nodes[leader].process.kill();

@@ -60,7 +60,7 @@ describe("jobs", { concurrency: true }, () => {
     const receivers = await startMany(first.events, "Approval", 300);
     await untilAllFail(first.failures);
     await create(first.failures, "restart", "status:failed", { rate: 300 });
-    await create(first.events, "raise", "", { event: "approve", rate: 15 });
+    await create(first.events, "raise", "id:*", { event: "approve", rate: 15 });
     await Promise.all([untilChanged(first.failures, 1, 400), untilChanged(first.events, 1, 20)]);
     await first.node.process.kill();
     const killedAt = new Date();
@@ -116,7 +116,7 @@ describe("jobs", { concurrency: true }, () => {
     await hub.instance("owner", "POST", "/events/wake");
     await hub.python("failing.py");
     await hub.untilStatus("owner", "failed");
-    assertSkipped(await run(hub, "rewind", ""), "owner", /critical section/);
+    assertSkipped(await run(hub, "rewind", "id:*"), "owner", /critical section/);
   });
 
   test("a job resets instances to an activity, and its dry run names the steps and the skipped instances", async () => {
@@ -193,7 +193,7 @@ describe("jobs", { concurrency: true }, () => {
     const hub = await server.hub("skips");
     const [full] = await startMany(hub, "Approval", 120);
     for (const name of ["one", "two"]) await hub.instance(full, "POST", `/events/${name}`);
-    const [raise, purge] = await Promise.all([run(hub, "raise", "", { event: "three" }), run(hub, "purge", "")]);
+    const [raise, purge] = await Promise.all([run(hub, "raise", "id:*", { event: "three" }), run(hub, "purge", "")]);
     assertSkipped(raise, full, /max_waiting_events/);
     assert.deepEqual([...numbersOf(purge), purge.skippedInstances.length], [120, 0, 120, 100]);
   });
@@ -201,11 +201,11 @@ describe("jobs", { concurrency: true }, () => {
   test("a job that is stopped in its first ten seconds changes nothing, and cannot be resumed", async () => {
     const hub = await server.hub("undo");
     const ids = await startMany(hub, "Approval", 5);
-    await create(hub, "terminate", "");
+    await create(hub, "terminate", "id:*");
     assert.equal((await read(hub, 1)).phase, "waiting");
     await hub.api("POST", "/jobs/1/stop");
     assert.equal((await server.request("POST", "/hubs/undo/jobs/1/resume")).status, 409);
-    const later = await run(hub, "raise", "", { event: "later" });
+    const later = await run(hub, "raise", "id:*", { event: "later" });
     assert.ok(new Date(later.endedAt) - new Date(later.createdAt) >= 10_000);
     const job = await read(hub, 1);
     assert.deepEqual([job.phase, job.changed, await found(hub, "status:pending")], ["stopped", 0, ids]);
@@ -214,7 +214,7 @@ describe("jobs", { concurrency: true }, () => {
   test("a paused job makes no progress, and continues at the same place", async () => {
     const hub = await server.hub("pause");
     const ids = await startMany(hub, "Approval", 80);
-    await untilChanged(hub, await create(hub, "raise", "", { event: "approve", rate: 5 }), 3);
+    await untilChanged(hub, await create(hub, "raise", "id:*", { event: "approve", rate: 5 }), 3);
     await hub.api("POST", "/jobs/1/pause");
     const paused = await read(hub, 1);
     await runEmptyJob(hub);
@@ -230,7 +230,7 @@ describe("jobs", { concurrency: true }, () => {
   test("a job ends with its task hub, and does not touch a new task hub with the same name", async () => {
     const hub = await server.hub("deleted");
     await startMany(hub, "Approval", 100);
-    await untilChanged(hub, await create(hub, "terminate", "", { rate: 1 }), 1);
+    await untilChanged(hub, await create(hub, "terminate", "id:*", { rate: 1 }), 1);
     await hub.api("DELETE", "");
     assert.equal((await server.request("GET", "/hubs/deleted/jobs/1")).status, 404);
     await server.hub("deleted");

@@ -146,7 +146,7 @@ test("each operation of the REST API requires its role", async () => {
     ...each(OBSERVE, "get_cluster"),
     ...each(OPERATE, "drain_node undrain_node transfer_leader"),
   ]);
-  const [all, job] = [await operations(), { action: "purge", q: "" }];
+  const [all, job] = [await operations(), { action: "purge", q: "id:*" }];
   assert.deepEqual(all.map((it) => it.name).sort(), [...expected.keys()].sort());
   const bodies = {
     create_job: job,

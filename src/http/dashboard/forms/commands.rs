@@ -11,7 +11,7 @@ use crate::api::changes::{
 };
 use crate::api::limit_options::LIMIT_OPTIONS;
 use crate::api::model::{
-    Action, ClusterChange, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
+    Action, ClusterChange, JobRequest, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
 };
 use crate::http::dashboard::links::Link;
 use crate::http::dashboard::page::Page;
@@ -338,7 +338,13 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
                 }
             }
         }
-        Change::CreateJob(request) => ("POST", hub.join("jobs"), json!(request)),
+        Change::CreateJob(request) => {
+            let mut request = request.clone();
+            if request.q.trim().is_empty() {
+                JobRequest::ALL.clone_into(&mut request.q);
+            }
+            ("POST", hub.join("jobs"), json!(request))
+        }
         Change::JobState(ChangeJob { number, state }) => {
             post(hub.join("jobs").join(number).join(job_verb(*state)))
         }
