@@ -110,8 +110,8 @@ pub(crate) fn hold_on(hub: &HubRecord) -> HoldOn<'_> {
     HoldOn(hub.settings.get(HOLD_ON).map_or("", String::as_str))
 }
 
-pub(crate) fn kept_generations(hub: &HubRecord) -> u32 {
-    hub.settings.get(KEEP_GENERATIONS).and_then(|it| it.parse().ok()).unwrap_or(0)
+pub(crate) fn kept_generations(settings: &BTreeMap<String, String>) -> u32 {
+    settings.get(KEEP_GENERATIONS).and_then(|it| it.parse().ok()).unwrap_or(0)
 }
 
 /// Returns a warning if the settings of a task hub contradict each other.

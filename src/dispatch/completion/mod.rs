@@ -200,7 +200,8 @@ impl CompletionHandler {
             }
             // A task hub that this node does not know yet is a new one.
             keeps_activities = record.as_ref().is_none_or(runs_unawaited_activities);
-            kept_generations = record.as_ref().map(hub_settings::kept_generations);
+            kept_generations =
+                record.as_ref().map(|it| hub_settings::kept_generations(&it.settings));
         } else if response.session_milliseconds > 0 && response.num_events_processed.is_none() {
             // The leader changes only turns that end a generation, so this one is committed as the worker has run it.
             guard.session = Some(Box::new(KeptTurn {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::options::RETENTION_PREFIX;
 use crate::engine::state::NamePattern;
 use crate::input::duration;
+use crate::policy::hub_settings::kept_generations;
 use crate::policy::idle_entities::{IdleRules, PREFIX};
 use crate::policy::retention::{Retention, parse_retention};
 
@@ -13,7 +14,7 @@ type Settings = BTreeMap<String, String>;
 
 const FOREVER: Duration = Duration::MAX;
 
-/// Returns one sentence for each kind of data that the `new` settings keep for a shorter time.
+/// Returns one sentence for each kind of data that the `new` settings keep for a shorter time, or in a smaller number.
 pub(super) fn between(old: &Settings, new: &Settings, defaults: Retention) -> Vec<String> {
     let mut times = Vec::new();
     for (status, default) in [
@@ -31,9 +32,15 @@ pub(super) fn between(old: &Settings, new: &Settings, defaults: Retention) -> Ve
         times.push((format!("idle entities named {name}"), before, after));
     }
     let shorter = times.into_iter().filter(|(_, before, after)| after < before);
-    shorter
+    let mut sentences: Vec<_> = shorter
         .map(|(what, _, after)| format!("{what} are deleted after {}", duration::format(after)))
-        .collect()
+        .collect();
+    let (before, after) = (kept_generations(old), kept_generations(new));
+    if after < before {
+        sentences
+            .push(format!("continue-as-new keeps {after} earlier histories instead of {before}"));
+    }
+    sentences
 }
 
 /// Returns the idle time of a name before and after the change. For a new or a removed pattern, it assumes the worst.
@@ -84,6 +91,8 @@ mod tests {
             ("completed=1d", "", false),
             ("", "failed=3h", false),
             ("failed=off", "", true),
+            ("generations=3", "", true),
+            ("generations=3", "generations=5", false),
             ("", "entity:chat=1d", true),
             ("entity:chat=1d", "", false),
             ("entity:*=1d", "entity:*=1d entity:c*=7d", false),
