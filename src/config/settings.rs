@@ -350,7 +350,7 @@ settings! {
         /// Serves the dashboard and the REST API. Set it to false if the HTTP port must offer only metrics and probes.
         dashboard: bool = true, any();
         /// Address under which browsers reach the HTTP port, including the path of a proxy. Set it behind a proxy, and
-        /// for auth.oidc. Without auth.mode, the dashboard refuses all other host names that contain a dot.
+        /// for auth.oidc. Without authentication, the dashboard refuses all other host names that contain a dot.
         public_url: Option<String> = None, or("", text("URL", "http://HOST/PATH or https://HOST/PATH", is_site_url));
         /// Web sites that may show the dashboard in a frame, comma separated. Set them to embed it in a portal.
         frame_ancestors: Vec<String> = Vec::new(),

@@ -45,7 +45,7 @@ pub(super) async fn protect(
         && !is_own_host(text_of(headers, header::HOST), public)
     {
         refuse(
-            "a server without auth.mode does not answer under this host name; set http.public_url to this address",
+            "a server without authentication does not answer under this host name; set http.public_url to this address",
         )
     } else if !request.method().is_safe() && !is_own_origin(headers, public) {
         refuse("the request comes from another web site; behind a proxy, set http.public_url")

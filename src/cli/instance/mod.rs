@@ -87,7 +87,7 @@ pub(super) enum InstanceCommand {
         #[arg(long, value_name = "ID")]
         execution: Option<String>,
     },
-    /// List the executions that rewinds and resets have replaced, and the current one.
+    /// List the earlier executions whose histories are stored, and the current one.
     Executions {
         /// Id of the instance.
         id: String,

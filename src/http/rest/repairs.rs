@@ -115,7 +115,7 @@ async fn resend_activities(request: ApiRequest) -> Answer<ResentActivities> {
     Ok(Json(request.apply(resend).await?))
 }
 
-/// Lists the executions that rewinds and resets have replaced, and then the current one.
+/// Lists the earlier executions whose histories are stored, and then the current one.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/executions", tag = "Orchestrations",
     responses((status = 200, body = Items<ExecutionInfo>)))]
 async fn list_executions(request: ApiRequest) -> Answer<Items<ExecutionInfo>> {
