@@ -119,7 +119,7 @@ impl Dispatch {
 
     /// Gives the workers time to return after a restart, before a name counts as unknown (R4.31, R10.17).
     pub(crate) fn wait_after_restart(&self) {
-        self.queues.wait_after_restart();
+        self.queues.wait_for_names();
     }
 
     /// Whether a stop must still wait for the work of a worker.

@@ -39,8 +39,6 @@ pub(crate) struct WorkQueues {
     deleted_hubs: watch::Sender<BTreeSet<HubId>>,
     /// The end of [`WorkQueues::wait_for_names`], as an [`Uptime`]. A task hub may get its queue only later.
     names_awaited_until: AtomicI64,
-    /// The same for [`WorkQueues::wait_after_restart`].
-    workers_awaited_until: AtomicI64,
     /// The last result of [`WorkQueues::next_deadline`]. The value changes only under the lock of the queues.
     awaited_deadline: AtomicI64,
     /// Notified when a queue has a deadline before `awaited_deadline`.
@@ -62,7 +60,6 @@ impl WorkQueues {
             stream_registry: Mutex::new(StreamRegistry::new(boot_id)),
             deleted_hubs: watch::Sender::default(),
             names_awaited_until: AtomicI64::new(0),
-            workers_awaited_until: AtomicI64::new(0),
             earlier_deadline: Notify::new(),
             awaited_deadline: AtomicI64::new(i64::MAX),
         }
@@ -128,21 +125,11 @@ impl WorkQueues {
         if self.uptime() < until {
             queue.wait_for_names(until);
         }
-        let until = Uptime(self.workers_awaited_until.load(Ordering::Relaxed));
-        if self.uptime() < until {
-            queue.wait_for_absent_workers(until);
-        }
         queue
     }
 
-    /// Like [`WorkQueues::wait_for_names`], also for the workers that state no names (R4.31). Call it before the first queue exists.
-    pub(crate) fn wait_after_restart(&self) {
-        self.workers_awaited_until.store((self.uptime() + RESTART_TIME).0, Ordering::Relaxed);
-        self.wait_for_names();
-    }
-
-    /// Gives the workers of all task hubs time to return and to state their names. The names are only in memory, so this
-    /// node may lack those of a healthy worker (R10.17).
+    /// Gives the workers of all task hubs time to return and to show their names. The names are only in memory, so this
+    /// node may lack those of a healthy worker (R4.31, R10.17).
     pub(crate) fn wait_for_names(&self) {
         let until = self.uptime() + RESTART_TIME;
         self.names_awaited_until.fetch_max(until.0, Ordering::Relaxed);

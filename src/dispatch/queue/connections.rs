@@ -40,7 +40,7 @@ impl HubQueue {
         self.restore_listed_items(id);
     }
 
-    /// Assumes until this time that each name has a worker (R10.17).
+    /// Assumes until this time that each name has a worker (R4.31, R10.17).
     pub(crate) fn wait_for_names(&mut self, until: Uptime) {
         self.streams.stated_names.wait_for_returning_workers(until);
     }

@@ -114,7 +114,7 @@ impl HubQueue {
         if cause == Cause::Done {
             self.record_run_time(key, &lease);
             if lease.delivery.is_some() {
-                self.streams.record_result(lease.stream, key.kind(), &lease.item.ready_key.class);
+                self.streams.record_result(lease.stream, key.kind(), &lease.item.ready_key);
             }
         }
         if run_state == RunState::Unknown {

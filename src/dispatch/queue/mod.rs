@@ -143,11 +143,11 @@ impl HubQueue {
             if lease.afterwards == Afterwards::Nothing {
                 lease.afterwards = Afterwards::NewWork;
             }
-            if lease.item.ready_key.class != ready_key.class {
+            if !lease.item.ready_key.has_same_class(&ready_key) {
                 lease.item.change_class(ready_key);
             }
         } else if let Some(item) = self.waiting.get(&key) {
-            if item.ready_key.class != ready_key.class {
+            if !item.ready_key.has_same_class(&ready_key) {
                 self.waiting.change(&key, |item| item.change_class(ready_key));
             }
         } else {

@@ -5,7 +5,7 @@
 //! another worker or for an operator (R3.62).
 
 use super::leases::Lease;
-use super::{HubQueue, LeaseId, Uptime, WorkKey};
+use super::{HubQueue, LeaseId, WorkKey};
 use crate::engine::state::NamePattern;
 
 impl HubQueue {
@@ -15,11 +15,6 @@ impl HubQueue {
         lease.is_some_and(|it| {
             self.streams.record_refusal(it.stream, key.kind(), &it.item.ready_key)
         })
-    }
-
-    /// Lets no refusal fail an item before this time, because this node has restarted.
-    pub(crate) fn wait_for_absent_workers(&mut self, until: Uptime) {
-        self.streams.absent.unknown_until = Some(until);
     }
 
     pub(super) fn count_return(&self, lease: &mut Lease) {

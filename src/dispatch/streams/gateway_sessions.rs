@@ -118,7 +118,12 @@ impl GatewaySession {
                 origin: Some(origin).filter(|it| !it.client.is_empty()),
                 empty_filters_accept_all: open.empty_filters_accept_all,
             };
-            let offer = StreamOffer { credit, is_remote: true, ..stream_offer(request, traits) };
+            let offer = StreamOffer {
+                credit,
+                is_remote: true,
+                has_other_leaders: true,
+                ..stream_offer(request, traits)
+            };
             self.close(number, None, Vec::new());
             self.streams.insert(number, (open.hub, id));
             let sender = self.sender.clone();

@@ -144,6 +144,7 @@ impl WorkerStreams {
         let can_resume = !traits.worker_id.is_empty();
         let handle = LocalStreamHandle { gateway: self.clone(), hub, id, can_resume, habits };
         let mut offer = stream_offer(request, traits);
+        offer.has_other_leaders = !self.peers.members().borrow().is_empty();
         queues.with_hub(hub, |tables| {
             offer.credit =
                 queues.stream_registry.lock().open(id, hub, worker, encoded, capacity, sender);

@@ -128,6 +128,21 @@ def test_name_that_all_workers_refuse_fails_until_a_worker_has_it(hub):
     assert (hub.end("third"), hub.ledger.effects) == (None, ["insure third"])
 
 
+def test_call_in_the_wrong_case_leaves_the_right_name_to_all_workers(hub):
+    def order(ctx, name):
+        yield ctx.call_activity(name)
+
+    hub.add_worker([order], ["charge"])
+    hub.start(order, "typo", "Charge")
+    assert hub.end("typo") == "failed"
+    # This worker does not know the name, and can fail it only if the first one counts as having refused it.
+    hub.add_worker([order])
+    until(lambda: hub.workers() == 2)
+    for it in range(10):
+        hub.start(order, f"order-{it}", "charge")
+        assert hub.end(f"order-{it}") is None
+
+
 def test_new_name_waits_for_its_worker_after_a_restart_of_the_server(stored_hub, tmp_path):
     hub = stored_hub
     hub.start(policy, "order")

@@ -64,6 +64,8 @@ pub(crate) struct StreamOffer {
     pub(crate) credit: [usize; WorkKind::COUNT],
     /// Whether the worker is connected to another node.
     pub(crate) is_remote: bool,
+    /// Whether other nodes can send items to the worker too.
+    pub(crate) has_other_leaders: bool,
     pub(crate) format: ItemFormat,
     /// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
     pub(crate) worker: String,
@@ -194,7 +196,7 @@ impl StreamTable {
             filter: equal.map_or_else(|| Arc::new(offer.filter), |stream| stream.filter.clone()),
             format: offer.format,
             held: offer.held,
-            names: LearnedNames::default(),
+            names: LearnedNames::new(offer.has_other_leaders),
             is_remote: offer.is_remote,
             origin: offer.origin,
             unread_since: None,

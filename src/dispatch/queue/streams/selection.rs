@@ -33,7 +33,7 @@ impl StreamTable {
             true => {
                 self.stated_names.may_have_worker(kind, &item.class) || self.may_know(kind, item)
             }
-            false => stream.names.has_refused(kind, &item.class) && self.may_know(kind, item),
+            false => stream.names.has_refused(kind, item) && self.may_know(kind, item),
         };
         !is_left_to_others && stream.fits(kind, item)
     }

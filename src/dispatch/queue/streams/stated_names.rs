@@ -40,6 +40,10 @@ impl StatedNames {
         self.returning_until = Some(until);
     }
 
+    pub(super) fn awaits_returning_workers(&self) -> bool {
+        self.returning_until.is_some()
+    }
+
     pub(super) fn stream_opened(&mut self, filter: &Arc<WorkItemFilter>) {
         if !filter.has_names() {
             return;
@@ -61,7 +65,7 @@ impl StatedNames {
     /// Whether an item should wait for a worker that knows its name.
     pub(super) fn may_have_worker(&self, kind: WorkKind, class: &WorkClass) -> bool {
         self.connecting_until.is_some()
-            || self.returning_until.is_some()
+            || self.awaits_returning_workers()
             || self.filters.iter().any(|(filter, _)| filter.states(kind, class))
     }
 

@@ -218,7 +218,7 @@ impl QueuedItem {
         let was_large = key.needs_history_streaming || key.needed_bytes > 0;
         // Most turns come here, and can keep their key without an allocation.
         if had_deliveries || was_large || key.may_be_listed {
-            self.ready_key = Arc::new(ReadyKey::new(key.class.clone()));
+            self.ready_key = Arc::new(key.renewed());
         }
     }
 }

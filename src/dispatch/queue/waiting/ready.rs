@@ -9,8 +9,10 @@
 //! looks only at the first item of each group. So neither unaccepted items nor many fairness keys slow it down.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::sync::Arc;
+
+use foldhash::quality::FixedState;
 
 use super::{ALL_STREAMS, LimitQueueKey};
 use crate::collections::HashMap;
@@ -31,6 +33,8 @@ pub(crate) type Age = (WallTime, u64);
 pub(crate) struct ReadyKey {
     /// The name in the class is in lower case.
     pub(crate) class: WorkClass,
+    /// Tells `Charge` from `charge`, because a Python worker refuses one and runs the other. 0 if the name was in lower case.
+    pub(crate) spelling: u64,
     /// Whether the history is so large that the worker must request it separately (R3.30).
     pub(crate) needs_history_streaming: bool,
     /// The worker must have stated that it accepts messages of this size (R10.3). 0 for most items.
@@ -55,11 +59,14 @@ pub(crate) struct ReadyKey {
 impl ReadyKey {
     /// The properties of a new item. The name is converted to lower case, because worker filters ignore case (R3.12).
     pub(crate) fn new(mut class: WorkClass) -> ReadyKey {
+        let mut spelling = 0;
         if class.name.chars().any(char::is_uppercase) {
+            spelling = FixedState::default().hash_one(&class.name);
             class.name = class.name.to_lowercase();
         }
         ReadyKey {
             class,
+            spelling,
             needs_history_streaming: false,
             needed_bytes: 0,
             needed_orchestrator: None,
@@ -71,6 +78,15 @@ impl ReadyKey {
             returned_by: Vec::new(),
             limit_queue: None,
         }
+    }
+
+    /// The properties of a new item with the same class.
+    pub(crate) fn renewed(&self) -> ReadyKey {
+        ReadyKey { spelling: self.spelling, ..ReadyKey::new(self.class.clone()) }
+    }
+
+    pub(crate) fn has_same_class(&self, other: &ReadyKey) -> bool {
+        (&self.class, self.spelling) == (&other.class, other.spelling)
     }
 
     /// Whether a worker has had the activity as often as it may.
@@ -93,7 +109,7 @@ impl GroupKey {
         let needs = (key.needs_history_streaming, key.needed_bytes, &key.needed_orchestrator);
         let pause = (key.paused_up_to, key.reserved_for);
         let past = (key.may_be_listed, key.suspicion, &key.excluded_streams, &key.returned_by);
-        (&class.name, &class.version, class.priority, needs, pause, past)
+        (&class.name, key.spelling, &class.version, class.priority, needs, pause, past)
     }
 }
 

@@ -50,8 +50,9 @@ fn a_name_waits_a_minute_for_its_only_worker_to_return() {
         let mut old = world.start_worker_without(&["insure"], 300);
         for _ in 0..6 {
             let new = world.start_worker();
-            (0..30).for_each(|_| _ = world.add_activity("insure", 0));
-            world.run_until("each leader has a result", MINUTE, World::are_healthy_jobs_done);
+            // Only one leader sees this result.
+            world.add_activity("insure", 0);
+            world.run_until("the new worker has run it", MINUTE, World::are_healthy_jobs_done);
             world.kill_worker(new);
             if world.random.bool() {
                 world.kill_worker(old);

@@ -133,8 +133,13 @@ impl World {
     pub(super) fn start_worker_with(&mut self, filter: WorkItemFilter, credit: usize) -> StreamId {
         self.last_id += 1;
         let sdk = if self.threads.is_some() { WorkerSdk::Python } else { WorkerSdk::Javascript };
-        let offer =
-            StreamOffer { sdk, filter, credit: [credit; WorkKind::COUNT], ..Default::default() };
+        let offer = StreamOffer {
+            sdk,
+            filter,
+            credit: [credit; WorkKind::COUNT],
+            has_other_leaders: self.nodes.len() > 1,
+            ..Default::default()
+        };
         self.nodes.iter_mut().for_each(|it| it.open_stream(self.last_id, offer.clone()));
         self.workers.insert(self.last_id, Worker::default());
         self.last_id
@@ -167,7 +172,6 @@ impl World {
             let old = std::mem::replace(node, new_node());
             node.at(self.now).rules.limits = old.rules.limits;
             node.wait_for_names(Uptime(self.now) + RESTART_TIME);
-            node.wait_for_absent_workers(Uptime(self.now) + RESTART_TIME);
         }
         for job in self.jobs.iter().filter(|it| it.done.or(it.timed_out).is_none()) {
             self.nodes[job.node].mark_found(&job.key, job.class.clone(), WallTime(0));
