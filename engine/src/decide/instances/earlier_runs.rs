@@ -46,12 +46,17 @@ impl Plan<'_> {
     /// An order has charged a card and failed, and a watchdog starts its id again. Support still needs the receipt of that charge.
     /// So only a completed run is deleted. A run that has not ended counts as terminated.
     pub(crate) fn remember_replaced(&self, record: &mut InstanceRecord) {
-        use OrchestrationStatus::{Completed, Terminated};
+        use OrchestrationStatus::{Completed, Failed, Terminated};
         if !self.has(Feature::ReplacedRuns) {
             return;
         }
         let mut runs = record.earlier.clone();
-        runs.retain(|it| it.is_run && it.status() != Completed);
+        // The reset of a parent lists the failed run of its child as repaired, and the parent's next retry comes here.
+        runs.retain(|it| match it.is_run {
+            true => it.status() != Completed,
+            false => matches!(it.status(), Failed | Terminated),
+        });
+        runs.iter_mut().for_each(|it| it.is_run = true);
         // The messages of one delivery can begin two generations with the same number, and so with the same rows.
         let has_own_history =
             record.history_events > 0 && record.generation != self.new_generation();

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use durahub_proto::wire::OrchestrationStatus;
+
 use super::EndingSimulation;
 use crate::command::Feature;
-use crate::state::Phase;
+use crate::state::{EarlierExecution, Phase};
 use crate::tests::builders::key;
 use crate::tests::index_checks::check_retries;
 use crate::tests::partition::next_turn;
@@ -80,6 +82,11 @@ impl EndingSimulation {
             let listed =
                 new.replaced_executions().into_iter().any(|it| it.generation == old.generation);
             assert!(listed, "a start has erased the failed run of {instance}: {new:?}");
+        }
+        let has_failed = |it: &&EarlierExecution| it.status() == OrchestrationStatus::Failed;
+        for run in old.earlier.iter().filter(has_failed).filter(|_| old.created != new.created) {
+            let listed = new.replaced_executions().iter().any(|it| it.generation == run.generation);
+            assert!(listed, "a start has erased an earlier failure of {instance}: {new:?}");
         }
         for run in &new.replaced_runs {
             let rows = self.rows_of(instance);
