@@ -118,4 +118,6 @@ features! {
     PartitionTimes = 15;
     /// A backfill adds no run that the schedule has already started or queued.
     UniqueRuns = 15;
+    /// The waiting runs that a pause drops leave a gap.
+    GapsOfPauses = 15;
 }

@@ -64,6 +64,13 @@ fn has_same_times(a: &ScheduleSpec, b: &ScheduleSpec) -> bool {
 
 pub(crate) fn pause_schedule(plan: &mut Plan<'_>, command: PauseSchedule) -> CommandResult {
     let mut schedule = Schedule::load(plan, command.at)?;
+    let waiting = &schedule.record.waiting;
+    let dropped = waiting.iter().map(|run| run.time).min().map(|since| Omission {
+        skipped: waiting.len() as u64,
+        missed: 0,
+        since,
+        due: plan.clock,
+    });
     if command.is_paused {
         schedule.drop_waiting_runs();
         schedule.forget_gaps();
@@ -72,6 +79,16 @@ pub(crate) fn pause_schedule(plan: &mut Plan<'_>, command: PauseSchedule) -> Com
         (schedule.record.is_paused, schedule.record.revision) =
             (command.is_paused, plan.stamp.sequence);
         schedule.plan_again(plan.clock);
+    }
+    // Somebody pauses a stuck schedule, and may not know that five payouts were waiting.
+    if let Some(dropped) = dropped.filter(|_| command.is_paused && plan.has(Feature::GapsOfPauses))
+    {
+        plan.emit(Effect::RunsOmitted {
+            hub: schedule.at.hub,
+            skipped: dropped.skipped,
+            missed: 0,
+        });
+        schedule.extend_gap(plan, dropped);
     }
     schedule.write(plan);
     Ok(Reply::Done)

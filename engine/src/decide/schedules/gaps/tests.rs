@@ -145,10 +145,10 @@ fn the_last_time_of_a_schedule_leaves_no_gap_open() {
 fn a_person_begins_no_gap_and_ends_one_with_a_run_or_a_pause() {
     let pause = || Command::PauseSchedule(PauseSchedule { at: key("s"), is_paused: true });
     let mut leader = Leader::with(every(DAY, Overlap::Wait));
-    leader.run_until(2 * DAY);
+    leader.run_until(DAY);
     leader.trigger(Overlap::Skip);
     leader.propose(pause());
-    assert_eq!((leader.record().omitted.skipped, leader.record().gap), (2, None));
+    assert_eq!((leader.record().omitted.skipped, leader.record().gap), (1, None));
     assert!(!leader.effects.iter().any(|it| matches!(it, Effect::RunsOmitted { .. })));
 
     let mut leader = Leader::with(every(DAY, Overlap::Skip));
@@ -161,6 +161,19 @@ fn a_person_begins_no_gap_and_ends_one_with_a_run_or_a_pause() {
     assert_eq!(leader.record().long_gap.unwrap().since, 3 * DAY);
     leader.propose(pause());
     assert_eq!(leader.record().long_gap, None);
+}
+
+#[test]
+fn the_runs_that_a_pause_drops_are_a_gap() {
+    for (command_set, expected) in [(14, None), (15, Some((3, 2 * DAY)))] {
+        let mut leader = Leader::with(every(DAY, Overlap::Wait));
+        leader.partition.command_set = command_set;
+        leader.run_until(4 * DAY);
+        for is_paused in [true, false] {
+            leader.propose(Command::PauseSchedule(PauseSchedule { at: key("s"), is_paused }));
+            assert_eq!(leader.record().long_gap.map(|it| (it.skipped, it.since)), expected);
+        }
+    }
 }
 
 #[test]
