@@ -42,8 +42,8 @@ mod own_wire {
 }
 
 pub use extensions::{
-    CALL_KEY_HEADER, ENTITY_ID_LENGTH_HEADER, Extensions, KEY_HEADER, KEY_REFUSED_TRAILER,
-    KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER, RECEIVE_BYTES_HEADER,
+    CALL_KEY_HEADER, ENTITY_ID_LENGTH_HEADER, Extensions, KEEPS_PAUSE_HEADER, KEY_HEADER,
+    KEY_REFUSED_TRAILER, KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER, RECEIVE_BYTES_HEADER,
 };
 /// Durahub's own services. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;

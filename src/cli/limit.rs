@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
-use durahub_proto::ErrorReason;
 use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
 use durahub_proto::own::{self, WorkKind};
+use durahub_proto::{ErrorReason, KEEPS_PAUSE_HEADER};
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
@@ -201,9 +201,13 @@ pub(super) async fn run(
     let hub = flag.select(server, args.hub.clone())?;
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
-    let typed = args.options.clone();
+    let (typed, resumes) = (args.options.clone(), args.resume);
     if let Some(limit) = args.change(&hub, &answer.get_ref().limits, server.idempotent)? {
-        answer = rpc.set_limit(limit.clone()).await.map_err(Failure::from)?;
+        let mut request = tonic::Request::new(limit.clone());
+        if !resumes {
+            request.metadata_mut().insert(KEEPS_PAUSE_HEADER, 1.into());
+        }
+        answer = rpc.set_limit(request).await.map_err(Failure::from)?;
         let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
         let stored = stored.find(|it| it.has_same_target(&limit)).cloned().unwrap_or_default();
         if let Some(flag) = ignored_flag(&typed, &stored)

@@ -154,7 +154,8 @@ impl TaskHubService for OwnServices {
     async fn set_limit(&self, request: Request<own::Limit>) -> RpcResult<own::ListLimitsResponse> {
         audit_subject(&request, |it| &it.name);
         let name = hub_name(request.metadata())?.to_owned();
-        self.0.set_limit(&name, request.into_inner()).await.map(Response::new)
+        let keeps_pause = request.metadata().contains_key(durahub_proto::KEEPS_PAUSE_HEADER);
+        self.0.set_limit(&name, request.into_inner(), keeps_pause).await.map(Response::new)
     }
 }
 

@@ -23,17 +23,20 @@ const COUNTERS_AT_ONCE: usize = 1000;
 
 impl Api {
     /// Adds, replaces or removes a limit. Returns all limits of the task hub.
+    ///
+    /// An operator can pause a name while a script changes its number. With `keeps_pause`, the change ends no such pause.
     pub(crate) async fn set_limit(
         &self,
         hub_name: &str,
         mut limit: own::Limit,
+        keeps_pause: bool,
     ) -> Result<own::ListLimitsResponse, Status> {
         // A limit that is set to 0 is paused too, so a later resume must not remove its number.
         if limit.is_paused() && limit.resumes_with.is_none() {
             let old = self.stored_limit(self.view(hub_name, false).await?.id, &limit).await?;
             limit.resumes_with = old.and_then(|old| old.with_pause(true).resumes_with);
         }
-        self.store_limit(hub_name, limit).await
+        self.store_limit(hub_name, limit, keeps_pause).await
     }
 
     /// Like [`Api::set_limit`], but takes nothing from the old limit.
@@ -41,12 +44,17 @@ impl Api {
         &self,
         hub_name: &str,
         mut limit: own::Limit,
+        keeps_pause: bool,
     ) -> Result<own::ListLimitsResponse, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
         let hub = self.view(hub_name, false).await?;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
-        let command =
-            SetLimit { hub_name: hub_name.to_owned(), limit: limit.clone(), ..Default::default() };
+        let command = SetLimit {
+            hub_name: hub_name.to_owned(),
+            limit: limit.clone(),
+            keeps_pause,
+            ..Default::default()
+        };
         let uncounted = hub.uncounted_work(std::slice::from_ref(&limit)).boxed().await?;
         self.propose_limits(hub.id, command).await?;
         self.describe_limits(hub_name, Some(&limit), uncounted.first()).await

@@ -267,12 +267,13 @@ impl Api {
         let lifted = old.as_ref().filter(|_| matches!(change, LimitChange::Lift));
         let mut warnings = lifted.map(lift_notes).unwrap_or_default();
         let limit = hub.changed_limit(target, &change, old)?;
+        let keeps_pause = !matches!(change, LimitChange::Resume);
         let all = match change {
             // The number 0 is a pause, and must not replace the number for the resume.
             LimitChange::Set(it) if it.concurrent == Some(0) => {
-                self.set_limit(&hub.name, limit.clone()).await?
+                self.set_limit(&hub.name, limit.clone(), keeps_pause).await?
             }
-            _ => self.store_limit(&hub.name, limit.clone()).await?,
+            _ => self.store_limit(&hub.name, limit.clone(), keeps_pause).await?,
         };
         let changed =
             all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));

@@ -4,6 +4,7 @@ import contextlib
 import re
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -93,6 +94,14 @@ def test_only_a_resume_ends_a_pause(hub, change, resumed):
     assert hub.ledger.attempts == []
     hub.limit("--activity charge --resume")
     assert hub.end("order") is None
+
+
+def test_change_at_the_same_time_ends_no_pause(hub):
+    with ThreadPoolExecutor() as pool:
+        for _ in range(30):
+            hub.limit("--activity charge --resume --concurrent 5")
+            list(pool.map(hub.limit, ["--activity charge --pause", "--activity charge --concurrent 6"]))
+            assert hub.json("hub limit default")["limits"][0]["isPaused"]
 
 
 def test_new_handler_must_say_whether_it_undoes(hub):
