@@ -7,6 +7,8 @@ use crate::auth::Requirement;
 
 /// A read has ids, a filter and a page token. Each partition gets a copy of them, and a decoded list can take 12 times its bytes.
 const READ_BYTES: usize = 256 << 10;
+/// The largest hub file has 4 MiB.
+const PREVIEW_BYTES: usize = 5 << 20;
 /// These reads show what a change would do, so they carry its file or its payloads.
 const PREVIEW_METHODS: [&str; 5] = [
     "/durahub.v1.TaskHubFileService/DiffFile",
@@ -22,6 +24,7 @@ pub(super) enum SizeClass {
     /// Callers of health probes are not authenticated, so their requests must be small enough to need no permits.
     Probe,
     Read,
+    Preview,
     Any,
 }
 
@@ -30,7 +33,7 @@ impl SizeClass {
         use Requirement::{Identity, Nothing, Observe, Read, ReadNamed, ReadOrWork, View};
         match needs {
             Some(Nothing) => SizeClass::Probe,
-            _ if PREVIEW_METHODS.contains(&method) => SizeClass::Any,
+            _ if PREVIEW_METHODS.contains(&method) => SizeClass::Preview,
             Some(Identity | View | Read | ReadNamed | ReadOrWork | Observe) => SizeClass::Read,
             _ => SizeClass::Any,
         }
@@ -42,6 +45,9 @@ impl SizeClass {
             SizeClass::Probe => (MAX_UNRESERVED, "; send less at once"),
             SizeClass::Read if READ_BYTES < message_bytes => {
                 (READ_BYTES, " for a read; shorten its id, prefix, filter or page token")
+            }
+            SizeClass::Preview if PREVIEW_BYTES < message_bytes => {
+                (PREVIEW_BYTES, " for the preview of a change; shorten its file, filter or payload")
             }
             _ => (message_bytes, " (limits.max_message_bytes); send less at once"),
         };

@@ -146,7 +146,8 @@ READS = {
 
 def test_each_field_of_each_read_is_refused_before_it_costs_memory(cleanup, tmp_path):
     hub = DefaultHub(cleanup, tmp_path, "--ephemeral", "--memory-budget=128MiB")
-    stub, before = TaskHubSidecarServiceStub(cleanup.enter_context(grpc.insecure_channel(hub.endpoint))), peak_mebibytes(hub)
+    channel = cleanup.enter_context(grpc.insecure_channel(hub.endpoint))
+    stub, before = TaskHubSidecarServiceStub(channel), peak_mebibytes(hub)
 
     def refusal(method, request):
         with pytest.raises(grpc.RpcError) as error:
@@ -157,6 +158,9 @@ def test_each_field_of_each_read_is_refused_before_it_costs_memory(cleanup, tmp_
         request = new_request()
         for field in fill(request, "x" * 30_000_000):
             assert "262144 bytes" in refusal(method, request), f"{method}: {field}"
+    for method in ("InstanceService/PreviewRepair", "JobService/PreviewJob", "TaskHubFileService/DiffFile"):
+        with pytest.raises(grpc.RpcError, match="for the preview of a change"):
+            channel.unary_unary(f"/durahub.v1.{method}")(bytes(30_000_000), metadata=[("taskhub", "default")], timeout=LIMIT)
     long = {"value": "x" * 3000}
     assert "query.instanceIdPrefix" in refusal("QueryInstances", messages.QueryInstancesRequest(query={"instanceIdPrefix": long}))
     assert "the limit is 2048" in refusal("QueryEntities", messages.QueryEntitiesRequest(query={"instanceIdStartsWith": long}))
