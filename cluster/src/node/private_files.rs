@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use super::identity::has_node;
 use crate::platform;
 
 /// All that a node creates in its data folder.
@@ -26,11 +27,13 @@ const OWN_ENTRIES: [&str; 11] = [
 const OF_FILE_SYSTEM: &str = "lost+found";
 
 pub(super) fn tighten(folder: &Path) -> io::Result<()> {
+    // In a directory without a node, such as /var, `log` belongs to somebody else.
+    let own_entries = if has_node(folder) { &OWN_ENTRIES[..] } else { &["lock"] };
     let mut is_shared = false;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         match entry.file_name().to_str() {
-            Some(name) if OWN_ENTRIES.contains(&name) => tighten_tree(&entry.path())?,
+            Some(name) if own_entries.contains(&name) => tighten_tree(&entry.path())?,
             Some(OF_FILE_SYSTEM) => {}
             _ => is_shared = true,
         }
@@ -41,11 +44,14 @@ pub(super) fn tighten(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A folder that is closed already protects all its files.
+/// A folder that is closed already protects all its files. A link in it can lead to the files of somebody else.
 fn tighten_tree(path: &Path) -> io::Result<()> {
     if make_private(path) && path.is_dir() {
         for entry in fs::read_dir(path)? {
-            tighten_tree(&entry?.path())?;
+            let entry = entry?;
+            if !entry.file_type()?.is_symlink() {
+                tighten_tree(&entry.path())?;
+            }
         }
     }
     Ok(())
@@ -57,4 +63,30 @@ fn make_private(path: &Path) -> bool {
         tracing::warn!(path = %path.display(), %error, "other users may be able to read this part of the data directory");
         false
     })
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+
+    use super::*;
+
+    #[test]
+    fn the_files_of_other_programs_keep_their_modes() {
+        let root = tempfile::tempdir().unwrap();
+        let (data, other) = (root.path().join("data"), root.path().join("other"));
+        let log = data.join("log");
+        for path in [&log, &other] {
+            fs::create_dir_all(path).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        symlink(&other, log.join("link")).unwrap();
+        let modes = || [&log, &other].map(|it| fs::metadata(it).unwrap().mode() & 0o777);
+
+        tighten(&data).unwrap();
+        assert_eq!(modes(), [0o755, 0o755]);
+        fs::write(data.join("node"), "").unwrap();
+        tighten(&data).unwrap();
+        assert_eq!(modes(), [0o700, 0o755]);
+    }
 }
