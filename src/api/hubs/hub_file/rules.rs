@@ -15,7 +15,7 @@ use tonic::Status;
 use super::apply::NewSchedules;
 use super::entries::{Entries, Entry, EntryName, Section};
 use super::hints;
-use super::options::{self, FileOption, OPTIONS, UNDOES};
+use super::options::{self, FileOption, HANDLERS, OPTIONS, UNDOES};
 use super::plan::{Plan, Report};
 use super::values::{Shape, is_same_key, texts_of};
 use crate::api::Api;
@@ -164,10 +164,12 @@ impl Api {
         per_tag: &str,
         typed: &[(&FileOption, &str)],
     ) -> Result<(), String> {
+        let other_marks = marks_of_other_handlers(entry, at, typed);
         for (option, text) in typed {
             self.edit_option(entry, at, per_tag, option, text)
                 .map_err(|remedy| format!("--{}: {remedy}", option.flag()))?;
         }
+        entry.settings.extend(other_marks);
         // A mark belongs to its handler.
         let new_handlers = options::marks(entry, at);
         let is_kept = |mark: &String| new_handlers.iter().any(|(_, it)| it == mark);
@@ -216,6 +218,24 @@ impl Api {
             .map_err(|remedy| without_off(&remedy, option))?;
         self.check_option(option, entry, per_tag)
     }
+}
+
+/// Returns the marks that a command must keep. `--on-failure tell_staff --undoes=no` says nothing about a stored `on_cancel`.
+fn marks_of_other_handlers(
+    entry: &Entry,
+    at: &EntryName,
+    typed: &[(&FileOption, &str)],
+) -> Vec<(String, String)> {
+    let text_of = |key: &str| typed.iter().find(|(it, _)| it.key == key).map(|(_, text)| *text);
+    let is_handler = |text: &str| !choice::is(text, NEVER) && !choice::is(text, DEFAULT);
+    let names_handler = HANDLERS.iter().any(|(key, _)| text_of(key).is_some_and(is_handler));
+    if !names_handler || text_of(UNDOES).map(choice::switch) != Some(Ok(false)) {
+        return Vec::new();
+    }
+    let others = options::marks(entry, at).into_iter().filter(|(key, _)| text_of(key).is_none());
+    others
+        .filter_map(|(_, mark)| Some((mark.clone(), entry.settings.get(&mark)?.clone())))
+        .collect()
 }
 
 /// After a wrong guess whether a handler is a compensation, a repair could charge twice. So the user must say it for each new one.

@@ -132,6 +132,8 @@ async fn a_new_handler_must_say_whether_it_is_a_compensation() {
     assert_eq!(undoes().await, "on_cancel");
     order("--undoes").await.code(0);
     assert_eq!(undoes().await, true);
+    order("--on-failure tell_boss --undoes=no").await.code(0);
+    assert_eq!(undoes().await, "on_cancel");
     order("--on-failure never --undoes=no").await.code(0);
     assert_eq!(undoes().await, false);
 
