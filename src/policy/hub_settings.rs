@@ -27,7 +27,7 @@ const RUN: &str = "run";
 const DROP: &str = "drop";
 
 const HOLD_ON: &str = "hold-on";
-const KEEP_GENERATIONS: &str = "keep-generations";
+pub(crate) const KEEP_GENERATIONS: &str = "keep-generations";
 
 /// A setting that each task hub can have.
 pub(crate) struct HubSetting {

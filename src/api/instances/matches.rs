@@ -23,6 +23,7 @@ use crate::engine::read::{
 };
 use crate::input::choice::most_similar;
 use crate::input::words::{clean, key_and_value, quote, words};
+use crate::policy::hub_settings::{KEEP_GENERATIONS, kept_generations};
 
 /// Maximum number of pages that one count reads.
 const COUNTED_PAGES: usize = 20;
@@ -127,6 +128,18 @@ impl HubView {
             }
         }
         Ok(total)
+    }
+
+    /// Returns the old and the new number of kept generations, if these settings lower it.
+    pub(crate) async fn fewer_generations(
+        &self,
+        values: &BTreeMap<String, String>,
+    ) -> Result<Option<(u32, u32)>, Status> {
+        let change = change_of(&self.name, values).map_err(Status::invalid_argument)?;
+        let before = kept_generations(&self.api.existing_hub(&self.name).await?.settings);
+        let after = kept_generations(&change.values);
+        Ok((change.values.contains_key(KEEP_GENERATIONS) && after < before)
+            .then_some((before, after)))
     }
 
     /// A node of the previous version does not know the query, so a partition without an answer counts nothing.

@@ -213,11 +213,28 @@ impl Api {
         hub: HubId,
         request: own::BackfillScheduleRequest,
     ) -> Result<own::AddedRuns, Status> {
-        let own::BackfillScheduleRequest { name, from, to, at_once } = request;
+        let runs = self.planned_runs(hub, &request).await?;
+        let own::BackfillScheduleRequest { name, at_once, .. } = request;
+        let overlap = Some(if at_once { Overlap::Allow } else { Overlap::Wait }.into());
+        let planned = runs.len() as u32;
+        let runs = self.without_existing(hub, &name, runs).await?;
+        let added =
+            self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await?;
+        let existing = planned - added.started - added.waiting - added.skipped;
+        Ok(own::AddedRuns { existing, ..added })
+    }
+
+    /// Returns a run for each planned time in the period of a backfill.
+    pub(super) async fn planned_runs(
+        &self,
+        hub: HubId,
+        request: &own::BackfillScheduleRequest,
+    ) -> Result<Vec<PlannedRun>, Status> {
+        let own::BackfillScheduleRequest { ref name, from, to, at_once } = *request;
         if from > to || to > self.now().saturating_add(SECOND) {
             return Err(Status::invalid_argument("to: must be between the time `from` and now"));
         }
-        let spec = self.get_schedule(hub, &name).await?.spec.unwrap_or_default();
+        let spec = self.get_schedule(hub, name).await?.spec.unwrap_or_default();
         let most = match at_once {
             true => WAITING_RUNS_MAX.min(BACKFILL_BYTES / spec.encoded_len().max(1)),
             false => WAITING_RUNS_MAX,
@@ -231,17 +248,11 @@ impl Api {
                 "from: the period has more than {most} planned times, the limit of this backfill; choose a shorter period"
             )));
         }
-        let overlap = Some(if at_once { Overlap::Allow } else { Overlap::Wait }.into());
-        let planned = runs.len() as u32;
-        let runs = self.without_existing(hub, &name, runs).await?;
-        let added =
-            self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await?;
-        let existing = planned - added.started - added.waiting - added.skipped;
-        Ok(own::AddedRuns { existing, ..added })
+        Ok(runs)
     }
 
     /// Removes the runs whose orchestrations exist. They would start nothing, but the schedule would learn that only later.
-    async fn without_existing(
+    pub(super) async fn without_existing(
         &self,
         hub: HubId,
         name: &str,

@@ -186,6 +186,13 @@ pub(crate) struct BackfillRequest {
     pub(crate) at_once: bool,
 }
 
+impl BackfillRequest {
+    fn of(&self, name: String) -> own::BackfillScheduleRequest {
+        let (from, to) = (self.from.0, self.to.unwrap_or_else(Time::now).0);
+        own::BackfillScheduleRequest { name, from, to, at_once: self.at_once }
+    }
+}
+
 /// The numbers of runs that a trigger or a backfill has started, queued or skipped.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -229,6 +236,16 @@ impl HubView {
 
     pub(crate) async fn server_schedule(&self, name: &str) -> Result<ServerSchedule, Status> {
         Ok(self.describe_schedule(self.api.get_schedule(self.id, name).await?))
+    }
+
+    /// Counts the planned times of a backfill whose orchestrations do not exist.
+    pub(crate) async fn count_backfill(
+        &self,
+        name: &str,
+        request: &BackfillRequest,
+    ) -> Result<usize, Status> {
+        let runs = self.api.planned_runs(self.id, &request.of(name.to_owned())).await?;
+        Ok(self.api.without_existing(self.id, name, runs).await?.len())
     }
 
     fn describe_schedule(&self, schedule: own::Schedule) -> ServerSchedule {
@@ -306,10 +323,8 @@ impl Api {
                 let request = own::TriggerScheduleRequest { name, overlap };
                 runs = self.trigger_schedule(hub.id, request).await?;
             }
-            ServerScheduleChange::Backfill(BackfillRequest { from, to, at_once }) => {
-                let (from, to) = (from.0, to.unwrap_or_else(Time::now).0);
-                let request = own::BackfillScheduleRequest { name, from, to, at_once };
-                runs = self.backfill_schedule(hub.id, request).await?;
+            ServerScheduleChange::Backfill(request) => {
+                runs = self.backfill_schedule(hub.id, request.of(name)).await?;
             }
         }
         let own::AddedRuns { started, waiting, skipped, existing, instance_id } = runs;

@@ -109,11 +109,36 @@ slip("Enter in a field submits no form that deletes or repeats.", async ({ page,
     await link(page.locator("#main"), label).click();
     await field(page, name).press("Enter");
   }
+  await page.goto(`${hub.url}/restart?id=ship`);
+  await field(page, "Keep the id").uncheck();
+  await field(page, "Keep the id").press("Enter");
+  await page.goto(`${hub.url}/create-job?do=restart&q=status:failed`);
+  await field(page, "Instances per second").press("Enter");
   await page.goto(`${hub.url}/orchestrations?q=status:failed`);
   await button(page, "Purge…").click();
   await field(page, "Instances per second").press("Enter");
   await page.goto(`${hub.url}/orchestrations/ship`);
   assert.deepEqual([posts, (await hub.instance("ship")).executionId], [[], failed.executionId]);
+});
+
+slip("A schedule shows how many runs a form adds or drops, and Enter adds none.", async ({ page, hub }) => {
+  await hub.api("PUT", "/server-schedules/nightly", { orchestration: "Approval", cron: ["0 3 * * *"] });
+  await page.goto(`${hub.url}/schedule-trigger?schedule=nightly`);
+  await page.locator("#action input[type=radio]").first().press("Enter");
+  await page.goto(`${hub.url}/schedule-backfill?schedule=nightly&from=2020-01-01&to=2020-01-04`);
+  await shows(page, "#hints", /Adds 3 runs/);
+  assert.deepEqual(await ids(hub), []);
+  await submit(page);
+  await page.goto(`${hub.url}/schedule-pause?schedule=nightly`);
+  await shows(page, "#action", /drops 2 waiting runs/);
+});
+
+slip("Fewer generations need a confirmation.", async ({ page, hub }) => {
+  await hub.api("PATCH", "/settings", { "keep-generations": "10" });
+  await page.goto(`${hub.url}/settings`);
+  await page.locator("[name=keep-generations]").fill("1");
+  await send(page);
+  await shows(page, "#question", /keeps 1 earlier histories instead of 10/);
 });
 
 slip("A handler is not started again by mistake.", async ({ page, hub }) => {
@@ -125,6 +150,10 @@ slip("A handler is not started again by mistake.", async ({ page, hub }) => {
   await shows(page, "h1", /Echo/);
   assert.equal(await link(page, "Start similar…").count(), 0);
   await page.goto(`${hub.url}/start?like=${encodeURIComponent(handler)}`);
+  await send(page);
+  await shows(page, "#question", /runs the handler of order once more/);
+  await hub.untilStatus(handler, "completed");
+  await page.goto(`${hub.url}/restart?id=${encodeURIComponent(handler)}`);
   await send(page);
   await shows(page, "#question", /runs the handler of order once more/);
   assert.deepEqual(await ids(hub, "name:Echo"), [handler]);

@@ -75,7 +75,7 @@ impl Api {
         Ok(entries::to_toml(name, &entries))
     }
 
-    pub(super) async fn existing_hub(&self, name: &str) -> Result<HubRecord, Status> {
+    pub(crate) async fn existing_hub(&self, name: &str) -> Result<HubRecord, Status> {
         let not_found =
             || ErrorReason::HubNotFound.error(format!("Task hub not found: {name:.200}"));
         self.read_hub(name).await?.ok_or_else(not_found)

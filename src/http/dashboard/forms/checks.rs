@@ -9,7 +9,7 @@ use super::change::Change;
 use crate::api::Call;
 use crate::api::actions::ActionRequest;
 use crate::api::changes::{
-    ChangeLimit, ChangeSchedule, InstanceAction, Operation as _, StartInstance,
+    ChangeLimit, ChangeSchedule, ChangeSettings, InstanceAction, Operation as _, StartInstance,
 };
 use crate::api::model::{
     Action, HANDLER_TAG, HubView, LimitChange, LimitTarget, ServerScheduleChange,
@@ -28,7 +28,18 @@ pub(super) struct Confirmation {
     pub(super) subject: String,
 }
 
-/// Refuses a payload that is not JSON, unless the user has chosen raw text.
+impl Confirmation {
+    /// Asks both questions at once, with the button of the second.
+    fn and(self, second: Confirmation) -> Confirmation {
+        Confirmation {
+            text: format!("{} {}", self.text, second.text),
+            button: second.button,
+            subject: format!("{} {}", self.subject, second.subject),
+        }
+    }
+}
+
+/// Refuses a payload that is not JSON.
 pub(super) fn check_payload(change: &Change, values: &Parameters) -> Result<(), Status> {
     let field_of = |action| match action {
         Action::Raise => Some("the data"),
@@ -42,7 +53,7 @@ pub(super) fn check_payload(change: &Change, values: &Parameters) -> Result<(), 
         Change::Step(it) => it.request.result.as_ref().map(|_| "the result"),
         _ => Some("the input"),
     };
-    let typed = field.zip(values.optional("payload")).filter(|_| !values.has("raw"));
+    let typed = field.zip(values.optional("payload"));
     match typed.and_then(|(field, text)| payload::problem(field, text)) {
         Some(problem) => Err(Status::invalid_argument(format!(
             "{problem}; correct it, or choose to send it as raw text"
@@ -55,11 +66,16 @@ pub(super) fn check_payload(change: &Change, values: &Parameters) -> Result<(), 
 pub(super) fn repeats_steps(change: &Change) -> bool {
     match change {
         Change::Instance(InstanceAction { request, .. }) => {
-            matches!(request, ActionRequest::Repair(_) | ActionRequest::Rewind(_))
+            matches!(
+                request,
+                ActionRequest::Repair(_) | ActionRequest::Rewind(_) | ActionRequest::Restart(_)
+            )
         }
-        Change::CreateJob(job) => matches!(job.action, Action::Repair | Action::Rewind),
+        Change::CreateJob(job) => {
+            matches!(job.action, Action::Repair | Action::Rewind | Action::Restart)
+        }
         Change::ServerSchedule(ChangeSchedule { change, .. }) => {
-            matches!(change, ServerScheduleChange::Backfill(_))
+            matches!(change, ServerScheduleChange::Backfill(_) | ServerScheduleChange::Trigger(_))
         }
         Change::Step(_) | Change::Resend(_) => true,
         _ => false,
@@ -76,18 +92,11 @@ pub(super) async fn confirmation(
         // The change itself reports that it is forbidden.
         _ if !page.may(change.call().0) => Ok(None),
         Change::Start(start) => of_start(&hub().await?, start).await,
-        Change::Settings(settings) => {
-            let expiring = hub().await?.count_expiring(&settings.values).await?;
-            let at_least = if expiring.next.is_some() { "at least " } else { "" };
-            let purged = format!("{at_least}{}", instances(expiring.count));
-            Ok((expiring.count > 0).then(|| Confirmation {
-                text: format!(
-                    "The shorter retention purges {purged} at once. You cannot undo this."
-                ),
-                button: format!("Purge {purged}"),
-                subject: format!("{:?}", settings.values),
-            }))
+        Change::Instance(InstanceAction { id, request: ActionRequest::Restart(_) }) => {
+            let instance = hub().await?.find_instance(id).await?;
+            Ok(instance.and_then(|it| it.tags.get(HANDLER_TAG).map(|ended| of_handler(ended))))
         }
+        Change::Settings(settings) => of_settings(&hub().await?, settings).await,
         Change::Limit(ChangeLimit { target, change: LimitChange::Pause | LimitChange::Set(_) }) => {
             of_new_limit(&hub().await?, target).await
         }
@@ -95,35 +104,61 @@ pub(super) async fn confirmation(
     }
 }
 
-async fn of_start(hub: &HubView, start: &StartInstance) -> Result<Option<Confirmation>, Status> {
-    let (mut texts, mut subject, mut button) = (Vec::new(), Vec::new(), "Start the handler again");
-    if let Some(ended) = start.request.tags.get(HANDLER_TAG) {
-        texts.push(format!(
+fn of_handler(ended: &str) -> Confirmation {
+    Confirmation {
+        text: format!(
             "This runs the handler of {} once more, and repeats its steps, such as a refund.",
             name(ended)
-        ));
-        subject.push(ended.clone());
+        ),
+        button: "Start the handler again".to_owned(),
+        subject: ended.to_owned(),
     }
+}
+
+async fn of_start(hub: &HubView, start: &StartInstance) -> Result<Option<Confirmation>, Status> {
+    let mut questions =
+        Vec::from_iter(start.request.tags.get(HANDLER_TAG).map(|it| of_handler(it)));
     if !start.id.is_empty()
         && !start.request.replace.is_empty()
         && let Some(old) = hub.find_instance(&start.id).await?
         && start.request.replace.contains(&old.status)
     {
         let steps = hub.execution(&start.id).await?.steps().len();
-        texts.push(format!(
-            "This replaces {}, which is {} and has {}. The start undoes none of them, and the new run repeats them.",
-            name(&start.id),
-            old.status_word(),
-            count(steps, "step", "steps")
-        ));
-        subject.extend([start.id.clone(), old.execution_id]);
-        button = "Replace the instance";
+        questions.push(Confirmation {
+            text: format!(
+                "This replaces {}, which is {} and has {}. The start undoes none of them, and the new run repeats them.",
+                name(&start.id),
+                old.status_word(),
+                count(steps, "step", "steps")
+            ),
+            button: "Replace the instance".to_owned(),
+            subject: format!("{:?}", (&start.id, &old.execution_id)),
+        });
     }
-    Ok((!texts.is_empty()).then(|| Confirmation {
-        text: texts.join(" "),
-        button: button.to_owned(),
-        subject: format!("{subject:?}"),
-    }))
+    Ok(questions.into_iter().reduce(Confirmation::and))
+}
+
+async fn of_settings(
+    hub: &HubView,
+    settings: &ChangeSettings,
+) -> Result<Option<Confirmation>, Status> {
+    let subject = format!("{:?}", settings.values);
+    let fewer = hub.fewer_generations(&settings.values).await?.map(|(before, after)| Confirmation {
+        text: format!(
+            "At its next continue-as-new, each loop keeps {after} earlier histories instead of {before}, and deletes the others."
+        ),
+        button: "Keep fewer histories".to_owned(),
+        subject: subject.clone(),
+    });
+    let expiring = hub.count_expiring(&settings.values).await?;
+    let at_least = if expiring.next.is_some() { "at least " } else { "" };
+    let purged = format!("{at_least}{}", instances(expiring.count));
+    let shorter = (expiring.count > 0).then(|| Confirmation {
+        text: format!("The shorter retention purges {purged} at once. You cannot undo this."),
+        button: format!("Purge {purged}"),
+        subject,
+    });
+    Ok(fewer.into_iter().chain(shorter).reduce(Confirmation::and))
 }
 
 /// A pause of the activity `shipment` would look like a success, although only an orchestration has this name.

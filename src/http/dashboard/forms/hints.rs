@@ -12,7 +12,7 @@ use crate::api::changes::{
 use crate::api::model::ServerScheduleChange;
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{
-    exact_time, in_zone, instances, relative_time, sentence,
+    count, exact_time, in_zone, instances, relative_time, sentence,
 };
 use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
@@ -65,6 +65,13 @@ async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Op
                     @for time in preview.next_times { li { span.id { (in_zone(time, &preview.zone)) } " " span.muted { (relative_time(time)) } } }
                 }
             })
+        }
+        Change::ServerSchedule(ChangeSchedule {
+            name,
+            change: ServerScheduleChange::Backfill(request),
+        }) => {
+            let runs = Box::pin(hub().await?.count_backfill(name, request)).await.ok()?;
+            Some(html! { p { "Adds " (count(runs, "run", "runs")) "." } })
         }
         Change::Handlers(handlers) => {
             warnings

@@ -174,8 +174,10 @@ async fn submit(page: &Page, hub: &str, name: &str, values: &Parameters) -> Resu
     {
         return Err(Status::invalid_argument("the name differs from the name of the task hub"));
     }
-    checks::check_payload(&change, values)?;
-    // A link can fill the fields of a form, but it cannot confirm.
+    // A link can fill the fields of a form, but it can neither choose raw text nor confirm.
+    if !page.form.as_ref().is_some_and(|form| form.has("raw")) {
+        checks::check_payload(&change, values)?;
+    }
     let confirmed = page.form.as_ref().map(|form| form.get("confirmed"));
     if let Some(question) = Box::pin(checks::confirmation(page, &change)).await?
         && confirmed != Some(&question.subject)

@@ -9,6 +9,7 @@ use crate::api::model::{
     BackfillRequest, HubView, Overlap, SECOND, ScheduleSettings, ServerScheduleChange, Time,
 };
 use crate::clock::exact_duration;
+use crate::http::dashboard::parts::text::count;
 use crate::http::parameters::Parameters;
 use crate::input::duration;
 use crate::input::time::{Direction, TimeReader};
@@ -114,9 +115,12 @@ pub(super) async fn form(
         ),
         ServerScheduleChange::Pause => (
             "Pause",
-            effect(
-                "The schedule starts no planned run until you resume it, and drops the runs that wait.",
-            ),
+            html! {
+                (effect("The schedule starts no planned run until you resume it."))
+                @if stored.waiting > 0 {
+                    p.harm { "The pause drops " (count(stored.waiting, "waiting run", "waiting runs")) ". Only a backfill starts them." }
+                }
+            },
         ),
         ServerScheduleChange::Resume => {
             ("Resume", effect("The schedule continues with its next planned time."))

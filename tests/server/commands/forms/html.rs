@@ -24,6 +24,11 @@ pub(super) fn fields(page: &str) -> Option<Vec<(String, String)>> {
     Some(form.split('<').filter_map(field).collect())
 }
 
+/// Returns the field that the button of a question sends. `None` if the page asks nothing.
+pub(super) fn confirmation(page: &str) -> Option<(&'static str, String)> {
+    between(page, r#"name="confirmed" value=""#, "\"").map(|it| ("confirmed", unescape(it)))
+}
+
 /// Returns the shown command that begins with this program.
 pub(super) fn command(preview: &str, program: &str) -> Option<String> {
     between(preview, &format!(">{program} "), "<")

@@ -65,11 +65,14 @@ async fn fill(server: &TestServer, path: &str, input: &str) -> String {
     serde_html_form::to_string(fields).unwrap()
 }
 
-/// Submits a form, or runs the command that it shows for `program`. Returns the answer.
+/// Submits a form and confirms its question, or runs the command that it shows for `program`. Returns the answer.
 async fn act(server: &TestServer, program: Option<&str>, form: &str, input: &str) -> String {
     let path = format!("/hubs/default/{form}");
     let body = fill(server, &path, input).await;
     let Some(program) = program else {
+        let (status, _, page) = request(server, "POST", &path, body.clone()).await;
+        let Some(button) = html::confirmation(&page) else { return status.to_string() };
+        let body = format!("{body}&{}", serde_html_form::to_string([button]).unwrap());
         return request(server, "POST", &path, body).await.0.to_string();
     };
     let preview = request(server, "POST", &path, body + "&preview=1").await.2;
