@@ -159,6 +159,8 @@ fn a_person_begins_no_gap_and_ends_one_with_a_run_or_a_pause() {
     assert_eq!(leader.record().long_gap, None);
     leader.run_until(3 * DAY);
     assert_eq!(leader.record().long_gap.unwrap().since, 3 * DAY);
+    // The first pause drops the triggered run, which is a new gap.
+    leader.propose(pause());
     leader.propose(pause());
     assert_eq!(leader.record().long_gap, None);
 }
