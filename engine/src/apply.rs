@@ -62,11 +62,11 @@ pub fn apply(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Appl
 /// Panics if a command has written a record with an illegal combination of fields.
 #[cfg(any(test, feature = "testing"))]
 fn check_phases(changes: &Changes) {
+    use super::state::keys::Value as _;
     use super::state::tables::INSTANCES;
     for (key, row) in changes {
         if let (Some(at), Some(row)) = (INSTANCES.parse(key), row) {
-            let record: super::InstanceRecord =
-                prost::Message::decode(row.clone()).unwrap_or_default();
+            let record = super::InstanceRecord::from_row(row.clone());
             if let Err(rule) = record.check_phase() {
                 panic!("{} is {:?}, and breaks the rule: {rule}", at.instance, record.phase());
             }

@@ -41,7 +41,7 @@ impl WorkClass {
     }
 
     pub(crate) fn of_turn(record: &InstanceRecord) -> WorkClass {
-        WorkClass::new(&record.name, record.filter_version()).with_tags(&record.tags)
+        WorkClass::new(record.name(), record.filter_version()).with_tags(record.tags())
     }
 
     /// The tags of the activity override `inherited`, the tags of its orchestration.

@@ -57,7 +57,7 @@ impl Gathering {
         }
         let mut wait = usual_wait(record);
         if self.wastes_history(turn, record) {
-            let replay = i64::from(record.history_events) * WAIT_PER_EVENT;
+            let replay = i64::from(record.history().events()) * WAIT_PER_EVENT;
             wait = wait.max(replay.min(LONGEST_WAIT));
         }
         self.pause_within(wait)
@@ -66,14 +66,15 @@ impl Gathering {
     /// Whether the fan-out will fill half of the history, and the turn should take more results. If each turn has a
     /// sixteenth of the open results, 48,000 results need about 140 turns.
     fn wastes_history(self, turn: &Turn, record: &InstanceRecord) -> bool {
-        let expected_events = u64::from(record.history_events) + u64::from(record.pending);
+        let expected_events =
+            u64::from(record.history().events()) + u64::from(record.steps().pending());
         let has_room = || {
             let bytes: usize = turn.new_events.iter().map(Bytes::len).sum();
             bytes < self.message_bytes / 2
         };
         self.history_limit > 0
             && 2 * expected_events > u64::from(self.history_limit)
-            && turn.id.inbox_events < record.pending / FAN_OUT
+            && turn.id.inbox_events < record.steps().pending() / FAN_OUT
             && has_room()
     }
 
@@ -96,12 +97,13 @@ pub(super) fn steps_of_sequence(actions: &[wire::OrchestratorAction]) -> Vec<i32
 }
 
 fn usual_wait(record: &InstanceRecord) -> i64 {
-    (record.history_bytes as i64).saturating_mul(WAIT_PER_BYTE).min(LONGEST_PAUSE)
+    (record.history().bytes() as i64).saturating_mul(WAIT_PER_BYTE).min(LONGEST_PAUSE)
 }
 
 /// A turn with an event or a termination must not wait.
 fn is_in_fan_out(turn: &Turn, record: &InstanceRecord) -> bool {
-    turn.has_only_results && record.pending.saturating_sub(turn.id.inbox_events) >= FAN_OUT
+    turn.has_only_results
+        && record.steps().pending().saturating_sub(turn.id.inbox_events) >= FAN_OUT
 }
 
 fn answers_any(turn: &Turn, steps: &[i32]) -> bool {
@@ -145,7 +147,7 @@ mod tests {
 
     fn record(history_events: u32, pending: u32) -> InstanceRecord {
         let history_bytes = 40 * u64::from(history_events);
-        InstanceRecord { history_events, history_bytes, pending, ..Default::default() }
+        InstanceRecord::with_history(history_events, history_bytes, pending)
     }
 
     fn after(steps: &[i32]) -> KeptTurn {

@@ -120,9 +120,9 @@ impl HistoryCache {
         limit: usize,
         progress: &Progress,
     ) -> Loaded<PastEvents> {
-        let (generation, end) = (record.generation, record.history_events);
+        let (generation, end) = (record.generation(), record.history().events());
         let mut past = PastEvents::default();
-        if record.history_bytes < MIN_BYTES {
+        if record.history().bytes() < MIN_BYTES {
             past.events = read::events(view, at, generation, end);
             omit_inputs(&mut past.events);
         } else {
@@ -134,7 +134,7 @@ impl HistoryCache {
             };
         }
         // A rewind hides events in the middle of the history.
-        if !record.hidden.is_empty() {
+        if !record.history().hidden().is_empty() {
             past = PastEvents { blocks: Vec::new(), events: past.into_events() };
             read::hide_events(&mut past.events, record);
         }

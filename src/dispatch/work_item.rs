@@ -270,7 +270,7 @@ fn read_activity(
         task_id: task.task_id,
         parent_trace_context: task.trace,
         tags: task.tags,
-        orchestration_tags: orchestration.map(|it| it.tags).unwrap_or_default(),
+        orchestration_tags: orchestration.map(|it| it.tags().clone()).unwrap_or_default(),
     };
     let bytes = request.encoded_len();
     if bytes + TURN_OVERHEAD > limit {
@@ -295,7 +295,8 @@ fn read_activity(
 
 /// An activity can outlive its orchestration, and another orchestration can have its id by now.
 fn read_caller(view: &EngineView<'_>, at: &InstanceKey, generation: u64) -> Option<InstanceRecord> {
-    read::head(view, at).filter(|it| it.first_generation.unwrap_or(it.generation) <= generation)
+    read::head(view, at)
+        .filter(|it| it.first_generation().unwrap_or_else(|| it.generation()) <= generation)
 }
 
 /// Returns [`ReadyItem::http_caller`] for an activity.
@@ -309,13 +310,13 @@ fn read_http_caller(
         return None;
     }
     let caller = read_caller(view, at, generation)?;
-    Some(parent_of_http_child(&caller.name, &caller).unwrap_or(caller.name))
+    Some(parent_of_http_child(caller.name(), &caller).unwrap_or_else(|| caller.name().to_owned()))
 }
 
 /// Each app has the child that makes HTTP calls, so only the name of its parent tells the apps apart.
 fn parent_of_http_child(name: &str, record: &InstanceRecord) -> Option<String> {
-    let parent = record.parent.as_ref().filter(|_| name.eq_ignore_ascii_case(HTTP_CHILD))?;
-    parent.name.clone().map(String::from)
+    let parent = record.parent().filter(|_| name.eq_ignore_ascii_case(HTTP_CHILD))?;
+    parent.info.name.clone().map(String::from)
 }
 
 fn read_batch(
@@ -366,7 +367,7 @@ fn read_batch(
 pub(crate) fn read_name(partitions: &Partitions, hub: HubId, key: &WorkKey) -> Option<String> {
     let at = InstanceKey::new(hub, &**key.instance());
     partitions.of(hub, key.instance()).read_stale(|rows| match *key {
-        WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name),
+        WorkKey::Turn { .. } => Some(read::head(&EngineView(rows), &at)?.name().to_owned()),
         WorkKey::Activity { generation, number, .. } => {
             Some(read::task(&EngineView(rows), &ActionKey { at, generation, number })?.name)
         }

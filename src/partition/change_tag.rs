@@ -40,9 +40,8 @@ impl ChangeTag {
 
     pub(crate) fn of_record(record: Option<InstanceRecord>, payloads: bool) -> ChangeTag {
         record.map_or(ChangeTag::MISSING, |it| {
-            let custom_status =
-                if payloads { it.custom_status.as_ref().map(Text::as_str) } else { None };
-            ChangeTag::of_progress(&it.execution_id, it.created, it.status(), custom_status)
+            let custom_status = if payloads { it.custom_status().map(Text::as_str) } else { None };
+            ChangeTag::of_progress(it.execution_id(), it.created(), it.status(), custom_status)
         })
     }
 

@@ -158,7 +158,7 @@ pub struct Revision {
 impl Revision {
     /// Returns the current revision of an orchestration.
     pub fn of(record: &InstanceRecord) -> Revision {
-        Revision { generation: record.generation, history_events: record.history_events }
+        Revision { generation: record.generation(), history_events: record.history().events() }
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
 use super::endings::purge::DeletionBudget;
+use super::instances::start::new_execution_id;
 use crate::command::Feature;
 use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
 use crate::reply::Rejection;
@@ -14,7 +15,8 @@ use crate::state::history::KEYED_BY_GENERATION;
 use crate::state::message::MessageBody;
 use crate::state::tables::TERM_INDEX;
 use crate::state::{
-    ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, Position, TimerRecord,
+    ActionKey, FORMAT, InstanceKey, InstanceRecord, MessageRecord, NewGeneration, Position,
+    TimerRecord,
 };
 use crate::view::{Changes, Overlay, View};
 use crate::{Effect, Event, Stamp, evolve, read};
@@ -107,6 +109,15 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Describes a generation that this command begins at the time `now`, with a generated execution id.
+    pub(super) fn next_generation(&self, now: i64) -> NewGeneration {
+        NewGeneration {
+            number: self.new_generation(),
+            execution_id: new_execution_id(self.stamp.seed),
+            now,
+        }
+    }
+
     /// Returns the record of an orchestration, or a rejection if the orchestration does not exist.
     pub(crate) fn existing(&self, at: &InstanceKey) -> Result<InstanceRecord, Rejection> {
         let not_found = || Rejection::NotFound { instance: at.instance.clone() };
@@ -190,7 +201,7 @@ impl<'a> Plan<'a> {
         event: Bytes,
     ) {
         if EventCategory::of(&event) == EventCategory::Raised {
-            record.raised_events = record.raised_events.saturating_add(1);
+            record.events_mut().arrived(1);
             self.count_event_bytes(record, event.len() as u64);
         }
         self.push(Event::EventReceived { at: at.clone(), position, event });
@@ -200,16 +211,16 @@ impl<'a> Plan<'a> {
 
     /// Adds to the size of the external events of a generation, which decides when its backlog begins.
     fn count_event_bytes(&self, record: &mut InstanceRecord, bytes: u64) {
-        if self.predates(Feature::Backlogs) && record.backlog.is_none() {
+        if self.predates(Feature::Backlogs) && record.events().backlog().is_none() {
             return;
         }
-        record.event_bytes += bytes;
+        record.events_mut().count_bytes(bytes);
     }
 
     /// Writes the record of an orchestration and notifies calls that wait for a change.
     pub(crate) fn write(&mut self, at: &InstanceKey, record: InstanceRecord) {
         self.emit(Effect::InstanceChanged { at: at.clone(), status: record.status() });
-        if record.indexed_status != Some(record.status) {
+        if !record.has_indexed_status() {
             self.emit(record.end_due().map(|due| Effect::TimerSet { due }));
         }
         self.changed_cancels.extend(record.is_cancelling().then(|| at.clone()));
@@ -223,13 +234,11 @@ impl<'a> Plan<'a> {
         record: &mut InstanceRecord,
         events: Vec<Bytes>,
     ) {
-        let first = record.history_events;
-        record.last_chunk = first;
-        record.history_events += events.len() as u32;
-        record.history_bytes += events.iter().map(|event| event.len() as u64).sum::<u64>();
+        let first = record.history().events();
+        record.history_mut().row_appended(&events);
         self.push(Event::HistoryAppended {
             at: at.clone(),
-            generation: record.generation,
+            generation: record.generation(),
             first,
             events,
         });
@@ -243,15 +252,14 @@ impl<'a> Plan<'a> {
         record: &mut InstanceRecord,
         first_position: Option<Position>,
     ) {
-        let Some(suspension) = &mut record.suspension else { return };
+        let Some(suspension) = record.suspension() else { return };
         let earlier_waits = first_position.is_some_and(|position| position < suspension.position());
-        if suspension.recorded || earlier_waits || record.history_events == 0 {
+        if earlier_waits || record.history().events() == 0 {
             return;
         }
-        suspension.recorded = true;
-        let suspended = suspension.event.clone();
-        record.clock = self.clock.max(record.clock.saturating_add(1));
-        let started = orchestrator_started(record.clock);
+        let Some((_, suspended)) = record.take_unrecorded_suspension() else { return };
+        record.advance_clock(self.clock.max(record.clock().saturating_add(1)));
+        let started = orchestrator_started(record.clock());
         self.append(at, record, vec![started, suspended]);
     }
 

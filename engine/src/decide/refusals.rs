@@ -33,7 +33,7 @@ pub(crate) fn refusal(at: &InstanceKey, phase: Phase) -> Rejection {
         Phase::Active => return Rejection::NotEnded { instance },
         Phase::Terminating => return Rejection::Terminating { instance },
         Phase::Cancelling => return Rejection::Cancelling { instance },
-        Phase::Stopping | Phase::Undoing => return Rejection::Undoing { instance },
+        Phase::Stopping | Phase::Compensating => return Rejection::Undoing { instance },
         Phase::Completed => "Completed",
         Phase::Failed => "Failed",
         Phase::Terminated | Phase::Cancelled => "Terminated",

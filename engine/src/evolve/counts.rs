@@ -20,13 +20,13 @@ pub(super) fn replace(
         return;
     }
     if let (Some(old), Some(new)) = (old, new)
-        && old.name == new.name
+        && old.name() == new.name()
     {
-        return add(view, at.hub, &new.name, &[(old.status(), -1), (new.status(), 1)], changes);
+        return add(view, at.hub, new.name(), &[(old.status(), -1), (new.status(), 1)], changes);
     }
     for (record, change) in [(old, -1), (new, 1)] {
         if let Some(record) = record {
-            add(view, at.hub, &record.name, &[(record.status(), change)], changes);
+            add(view, at.hub, record.name(), &[(record.status(), change)], changes);
         }
     }
 }

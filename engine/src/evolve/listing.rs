@@ -21,8 +21,7 @@ pub(super) fn write_record(
     record: &InstanceRecord,
     changes: &mut Changes,
 ) {
-    let is_held = record.is_held();
-    if record.indexed_status == Some(record.status) && record.is_counted_as_held == is_held {
+    if record.is_indexed() {
         return INSTANCES.put(changes, at, record);
     }
     // The engine must read the old record to find the old index rows. Status changes are rare, so this read costs
@@ -33,11 +32,8 @@ pub(super) fn write_record(
     replace_terms(view, at, old.as_ref(), Some(record), changes);
     replace_runs(at, old.as_ref(), Some(record), changes);
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
-    let record = InstanceRecord {
-        indexed_status: Some(record.status),
-        is_counted_as_held: is_held,
-        ..record.clone()
-    };
+    let mut record = record.clone();
+    record.mark_indexed();
     INSTANCES.put(changes, at, &record);
 }
 
@@ -51,7 +47,7 @@ pub(super) fn replace_terms(
     changes: &mut Changes,
 ) {
     let [before, after] =
-        [old, new].map(|it| it.map(|it| (it.created, it.completed, &it.name, &it.tags)));
+        [old, new].map(|it| it.map(|it| (it.created(), it.completed(), it.name(), it.tags())));
     if before == after || !TERM_INDEX.contains(view, ()) {
         return;
     }
@@ -77,7 +73,7 @@ pub(super) fn replace_runs(
 }
 
 pub(crate) fn run_rows(at: &InstanceKey, record: &InstanceRecord) -> BTreeSet<Vec<u8>> {
-    let runs = record.earlier_runs();
+    let runs = record.earlier().runs();
     runs.map(|run| RUNS_BY_END.key((at.hub, run.status as u32, run.ended, &at.instance))).collect()
 }
 
@@ -127,11 +123,11 @@ pub(crate) fn index_rows(
     record: &InstanceRecord,
 ) -> impl Iterator<Item = Vec<u8>> {
     let prefix = (at.hub, record.status() as u32);
-    let created = INSTANCES_BY_CREATION.key((prefix, record.created, &at.instance));
-    let ended = if record.is_terminal() { record.completed } else { None };
+    let created = INSTANCES_BY_CREATION.key((prefix, record.created(), &at.instance));
+    let ended = if record.is_terminal() { record.completed() } else { None };
     let ended = ended.map(|time| INSTANCES_BY_END.key((prefix, time, &at.instance)));
     let due = record.end_due().map(|time| DUE_ENDS.key((at.hub, time, &at.instance)));
-    let undoing = record.undoing.as_ref().map(|it| UNDOINGS.key((at.hub, it.since, &at.instance)));
+    let undoing = record.postponed_end().map(|it| UNDOINGS.key((at.hub, it.since, &at.instance)));
     let held = held_key(at, record).map(|key| HELD_INSTANCES.key(key));
     let is_listed = !at.is_entity();
     [Some(created), ended, due, undoing, held].into_iter().flatten().filter(move |_| is_listed)

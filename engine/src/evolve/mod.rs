@@ -21,8 +21,8 @@ use super::state::tables::{
     SCHEDULES, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
 };
 use super::state::{
-    DeliveredRecord, FORMAT, HistoryRows, InstanceKey, InstanceRecord, JobState, QueueRecord,
-    QueuedRequest, RestoreMark, ScheduleRecord, encode_chunk,
+    DeliveredRecord, FORMAT, HistoryRows, InstanceKey, JobState, QueueRecord, QueuedRequest,
+    RestoreMark, ScheduleRecord, encode_chunk,
 };
 use super::view::{Changes, Overlay, View};
 
@@ -145,8 +145,9 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             }
         }
         Event::ChangedByJob { at, number } => {
-            if let Some(record) = INSTANCES.get(&Overlay::new(view, changes), at) {
-                INSTANCES.put(changes, at, &InstanceRecord { last_job: *number, ..record });
+            if let Some(mut record) = INSTANCES.get(&Overlay::new(view, changes), at) {
+                record.note_job(*number);
+                INSTANCES.put(changes, at, &record);
             }
         }
         Event::JobAdvanced { hub, number, progress } => {

@@ -17,15 +17,15 @@ pub(crate) fn has_unawaited_activities(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> bool {
-    let has_carried = record.unawaited.as_ref().is_some_and(|it| it.carried > 0);
-    has_carried || (record.keeps_activities && !TASKS.with(at).is_empty(view))
+    let has_carried = record.unawaited().is_some_and(|it| it.carried > 0);
+    has_carried || (record.keeps_activities() && !TASKS.with(at).is_empty(view))
 }
 
 /// Whether a termination of an orchestration would drop an activity whose generation has ended.
 pub(crate) fn has_work_to_drop(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
     match record.is_terminal() {
         true => !TASKS.with(at).is_empty(view),
-        false => record.unawaited.as_ref().is_some_and(|it| it.carried > 0),
+        false => record.unawaited().is_some_and(|it| it.carried > 0),
     }
 }
 

@@ -86,7 +86,7 @@ impl InstanceRecord {
     /// Returns the first earlier execution that has completed, from the generation `since` on.
     pub fn completed_since(&self, since: u64) -> Option<&EarlierExecution> {
         let has_completed = |it: &&EarlierExecution| it.status() == OrchestrationStatus::Completed;
-        self.earlier.iter().filter(|it| it.generation >= since).find(has_completed)
+        self.earlier().predecessors().iter().filter(|it| it.generation >= since).find(has_completed)
     }
 }
 

@@ -67,8 +67,11 @@ impl GetChildren {
         let children = ids.into_iter().take(ROWS).filter_map(|instance| {
             let record = head(view, &InstanceKey::new(self.hub, &instance))
                 .filter(|record| record.parent_instance() == Some(parent))?;
-            let link = record.link.filter(|link| (*first..*current).contains(&link.generation))?;
-            (*first > 0 || record.created >= *created).then_some(TreeNodeRef {
+            let link = record
+                .parent()
+                .map(|it| it.link)
+                .filter(|link| (*first..*current).contains(&link.generation))?;
+            (*first > 0 || record.created() >= *created).then_some(TreeNodeRef {
                 instance,
                 parent: Some(parent.clone()),
                 link,
@@ -105,12 +108,12 @@ pub(crate) fn first_generation(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Option<u64> {
-    record.first_generation.or_else(|| {
+    record.first_generation().or_else(|| {
         let is_unchecked = CHILD_INDEX.get(view, ())?.through.is_some_and(|through| *at > through);
         Some(if is_unchecked && has_earlier_generations(view, at, record) {
             0
         } else {
-            record.generation
+            record.generation()
         })
     })
 }
@@ -121,9 +124,9 @@ pub(crate) fn earlier_generations(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Option<EarlierGenerations> {
-    let first = first_generation(view, at, record).filter(|first| *first != record.generation)?;
-    let (instance, current) = (at.instance.clone(), record.generation);
-    Some(EarlierGenerations { instance, first, current, created: record.created })
+    let first = first_generation(view, at, record).filter(|first| *first != record.generation())?;
+    let (instance, current) = (at.instance.clone(), record.generation());
+    Some(EarlierGenerations { instance, first, current, created: record.created() })
 }
 
 /// Whether an older version has rewound an orchestration or continued it as new. Only the first generation begins at
@@ -133,9 +136,9 @@ pub(crate) fn has_earlier_generations(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> bool {
-    let started = match HistoryRows::of(at, record.generation).row(view, 0) {
+    let started = match HistoryRows::of(at, record.generation()).row(view, 0) {
         Some(row) => ChunkEvents::of(row).nth(1),
         None => first_event(view, at),
     };
-    record.is_rewound() || started.is_some_and(|event| time_of(&event) > record.created)
+    record.is_rewound() || started.is_some_and(|event| time_of(&event) > record.created())
 }

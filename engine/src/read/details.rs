@@ -8,7 +8,9 @@ use super::{entity, excerpt, head, metadata};
 use crate::command::TaskId;
 use crate::state::keys::Raw;
 use crate::state::tables::{ENTITY_QUEUES, INBOX, KEPT_EVENTS, TASKS, TIMERS};
-use crate::state::{FailedSignals, InstanceKey, InstanceRecord, QueueLane, QueuedRequest};
+use crate::state::{
+    FailedSignals, InstanceKey, InstanceRecord, QueueLane, QueuedRequest, StoredInstance,
+};
 use crate::view::{View, continue_if};
 
 /// Maximum number of inbox events in a response.
@@ -37,7 +39,7 @@ pub struct GetDetails {
 pub struct DetailsAnswer {
     /// Record of the orchestration. Unset for an entity, and if the orchestration does not exist.
     #[prost(message, optional, tag = "1")]
-    pub record: Option<InstanceRecord>,
+    pub(crate) record: Option<StoredInstance>,
     /// The entity with its state. Also set for an entity that has only a lock or waiting operations.
     #[prost(message, optional, tag = "2")]
     pub entity: Option<wire::EntityMetadata>,
@@ -80,7 +82,7 @@ fn unawaited_activities(
     let (mut found, mut bytes) = (Vec::new(), 0);
     // The rows are sorted by generation.
     TASKS.with(at).visit(view, |item, task| {
-        if item.generation == record.generation && !record.is_terminal() {
+        if item.generation == record.generation() && !record.is_terminal() {
             return continue_if(false);
         }
         bytes += task.input.as_ref().map_or(0, |it| it.len());
@@ -97,6 +99,11 @@ fn unawaited_activities(
 }
 
 impl DetailsAnswer {
+    /// Takes the record out of the answer.
+    pub fn take_record(&mut self) -> Option<InstanceRecord> {
+        self.record.take().map(InstanceRecord::from)
+    }
+
     /// Whether the inbox of the orchestration may contain further events.
     pub fn is_truncated(&self) -> bool {
         self.waiting.len() >= EVENTS_MAX
@@ -126,6 +133,7 @@ impl GetDetails {
             }
             let unawaited =
                 record.iter().flat_map(|it| unawaited_activities(view, at, it)).collect();
+            let record = record.map(StoredInstance::from);
             return DetailsAnswer { record, waiting, retries, unawaited, ..Default::default() };
         }
         for lane in [QueueLane::Priority, QueueLane::Main] {

@@ -64,18 +64,18 @@ impl EndState {
         let state = EndState {
             cancel: record.requested_cancel().cloned().map(Box::new),
             deadline: current_deadline(view, at.hub, record),
-            handler: record.handler.clone(),
-            handler_of: record.handler_of.clone(),
-            undoing_since: record.undoing.as_ref().map(|it| it.since),
-            earlier_handlers: record.earlier_handlers.clone(),
-            undone_with: record.undone_with.clone(),
+            handler: record.handler().cloned().map(Box::new),
+            handler_of: record.handler_of().map(str::to_owned),
+            undoing_since: record.postponed_end().map(|it| it.since),
+            earlier_handlers: record.earlier_handlers().to_vec(),
+            undone_with: record.undone_with().to_owned(),
             has_unawaited_activities: has_unawaited_activities(view, at, record)
                 || has_work_to_drop(view, at, record),
-            is_waived: record.is_waived,
-            late_stop: record.late_stop,
+            is_waived: record.is_waived(),
+            late_stop: record.late_stop(),
             is_undoing: is_undoing(view, at.hub, record),
             needs_person: needs_person(view, at.hub, record),
-            dropped_activities: record.unawaited.as_ref().map_or(0, |it| it.dropped_count),
+            dropped_activities: record.unawaited().map_or(0, |it| it.dropped_count),
         };
         (state != EndState::default()).then(|| Box::new(state))
     }
@@ -93,7 +93,7 @@ pub fn end_rules_of(view: &dyn View, hub: HubId) -> Option<EndRules> {
 
 /// Reads the rules only for a handler or its descendant, so that other orchestrations cost no read.
 fn rules_of_handler(view: &dyn View, hub: HubId, record: &InstanceRecord) -> Option<EndRules> {
-    record.handler_of.as_ref().map(|_| end_rules_of(view, hub).unwrap_or_default())
+    record.handler_of().map(|_| end_rules_of(view, hub).unwrap_or_default())
 }
 
 /// See [`EndRules::is_undoing`].
@@ -128,7 +128,7 @@ pub(crate) fn current_deadline(
     record: &InstanceRecord,
 ) -> Option<Deadline> {
     // Users still see the deadline while a termination waits for its turn.
-    if record.deadline.is_none() || record.phase() > Phase::Terminating {
+    if record.deadline().is_none() || record.phase() > Phase::Terminating {
         return None;
     }
     let earliest_start = periods_begin(view, hub).unwrap_or(i64::MIN);

@@ -86,10 +86,10 @@ pub(crate) fn last_events(
     record: &InstanceRecord,
 ) -> Vec<Bytes> {
     let average =
-        record.history_bytes.checked_div(record.history_events.into()).unwrap_or(1).max(1);
+        record.history().bytes().checked_div(record.history().events().into()).unwrap_or(1).max(1);
     let count = ((256 << 10) / average).clamp(16, 256) as u32;
-    let from = record.history_events.saturating_sub(count).min(record.last_chunk);
+    let from = record.history().events().saturating_sub(count).min(record.history().last_chunk());
     let mut events = Vec::new();
-    HistoryRows::of(at, record.generation).read_events(view, from, &mut events);
+    HistoryRows::of(at, record.generation()).read_events(view, from, &mut events);
     events
 }

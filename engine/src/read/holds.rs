@@ -68,9 +68,9 @@ impl GetHolds {
         });
         let describe = |(_, instance, count): (String, String, u64)| {
             let record = head(view, &InstanceKey::new(self.hub, &instance))?;
-            let hold = record.hold?;
+            let hold = record.hold()?;
             Some(HoldGroup {
-                name: excerpt(&record.name).to_owned(),
+                name: excerpt(record.name()).to_owned(),
                 error_type: excerpt(hold.error_name()).to_owned(),
                 count,
                 instance,
@@ -117,7 +117,7 @@ impl GetHeldTurn {
     pub(super) fn answer(&self, view: &dyn View) -> HeldTurnAnswer {
         let budget = TurnBudget { bytes: TURN_BYTES, history_bytes: Some(0) };
         let held = || {
-            head(view, &self.at)?.hold?;
+            head(view, &self.at)?.hold()?;
             let turn = turn(view, &self.at, self.now, budget, TurnEvents::Inbox)?.ok()?;
             Some(HeldTurnAnswer {
                 new_events: turn.new_events,

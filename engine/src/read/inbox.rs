@@ -31,7 +31,7 @@ pub(crate) fn unprocessed_events(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Vec<Bytes> {
-    match record.kept_events {
+    match record.kept().count() {
         0 => INBOX.with(at).values(view).into_iter().map(|Raw(event)| event).collect(),
         _ => KEPT_EVENTS.with(at).values(view).into_iter().map(|Raw(event)| event).collect(),
     }

@@ -20,7 +20,7 @@ pub fn head(view: &dyn View, at: &InstanceKey) -> Option<InstanceRecord> {
 /// Returns the record of an orchestration. Returns `None` if the orchestration has ended, or if `generation` is not its
 /// current generation.
 pub(crate) fn active(view: &dyn View, at: &InstanceKey, generation: u64) -> Option<InstanceRecord> {
-    head(view, at).filter(|record| record.generation == generation && !record.is_terminal())
+    head(view, at).filter(|record| record.generation() == generation && !record.is_terminal())
 }
 
 /// Returns the state of an orchestration. If `payloads` is `true`, the state contains the input, output, custom status
@@ -42,23 +42,22 @@ pub(super) fn state_of(
 ) -> wire::OrchestrationState {
     let mut state = wire::OrchestrationState {
         instance_id: at.instance.clone(),
-        name: record.name.clone(),
-        version: record.version.clone(),
-        orchestration_status: record.status,
-        scheduled_start_timestamp: record.scheduled_start,
-        created_timestamp: Some(timestamp(record.created)),
-        last_updated_timestamp: Some(timestamp(record.updated)),
-        execution_id: Some(record.execution_id.as_str().into()),
-        completed_timestamp: record.completed.map(timestamp),
+        name: record.name().to_owned(),
+        version: record.version().cloned(),
+        orchestration_status: record.status().into(),
+        scheduled_start_timestamp: record.scheduled_start(),
+        created_timestamp: Some(timestamp(record.created())),
+        last_updated_timestamp: Some(timestamp(record.updated())),
+        execution_id: Some(record.execution_id().into()),
+        completed_timestamp: record.completed().map(timestamp),
         parent_instance_id: record.parent_instance().map(Text::from),
-        tags: record.tags.clone(),
+        tags: record.tags().clone(),
         ..Default::default()
     };
     if payloads {
         state.input = input(view, at, &record);
-        state.custom_status = record.custom_status.clone();
-        if let Some(suspension) = &record.suspension
-            && !record.is_terminal()
+        state.custom_status = record.custom_status().cloned();
+        if let Some(suspension) = record.suspension()
             && let Some(EventType::ExecutionSuspended(event)) = event_type(&suspension.event)
         {
             state.suspension_reason = event.input;
@@ -74,11 +73,11 @@ pub(super) fn state_of(
 
 /// Returns the input of the current generation. Only the `executionStarted` event contains it (R2.28).
 pub(crate) fn input(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Option<Text> {
-    let events: Vec<Bytes> = if record.history_events == 0 {
+    let events: Vec<Bytes> = if record.history().events() == 0 {
         first_event(view, at).into_iter().collect()
     } else {
         // The first event of a history is `orchestratorStarted`, the second is `executionStarted`.
-        let row = HistoryRows::of(at, record.generation).row(view, 0)?;
+        let row = HistoryRows::of(at, record.generation()).row(view, 0)?;
         ChunkEvents::of(row).take(2).collect()
     };
     events.into_iter().find_map(|event| match event_type(&event)? {
@@ -94,7 +93,7 @@ pub(crate) fn completion(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Option<wire::ExecutionCompletedEvent> {
-    let row = HistoryRows::of(at, record.generation).row(view, record.last_chunk)?;
+    let row = HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())?;
     match event_type(&ChunkEvents::of(row).last()?)? {
         EventType::ExecutionCompleted(completed) => Some(completed),
         _ => None,
@@ -136,7 +135,9 @@ pub(super) fn failure_chain(
     if record.status() != wire::OrchestrationStatus::Failed {
         return Vec::new();
     }
-    let Some(row) = HistoryRows::of(at, record.generation).row(view, record.last_chunk) else {
+    let Some(row) =
+        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())
+    else {
         return Vec::new();
     };
     let events: Vec<_> = ChunkEvents::of(row).collect();

@@ -134,7 +134,7 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     if record.is_terminal() {
         return steps;
     }
-    let generation = record.generation;
+    let generation = record.generation();
     let mut bytes = 0;
     let first_attempts =
         TASKS.with((at, generation)).through((at, generation, ActionKey::ATTEMPT - 1));
@@ -175,7 +175,7 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     if record.is_dispatchable() {
         steps.turn_since = first_event(view, at).map(|event| time_of(&event));
     }
-    if let Some(suspension) = &record.suspension {
+    if let Some(suspension) = record.suspension() {
         steps.suspended_since = Some(time_of(&suspension.event));
         if let Some(EventType::ExecutionSuspended(event)) = event_type(&suspension.event) {
             steps.suspension_reason = beginning(event.input.as_ref().map_or("", Text::as_str));
@@ -197,11 +197,11 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
 
 /// Returns the last events of the history. Their number depends on the average size of the events.
 fn last_events(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Vec<Bytes> {
-    let average = (record.history_bytes / u64::from(record.history_events).max(1)).max(1);
+    let average = (record.history().bytes() / u64::from(record.history().events()).max(1)).max(1);
     let count = (EVENT_BYTES / average).clamp(1, EVENTS_MAX) as u32;
-    let from = record.history_events.saturating_sub(count).min(record.last_chunk);
+    let from = record.history().events().saturating_sub(count).min(record.history().last_chunk());
     let mut events = Vec::new();
-    HistoryRows::of(at, record.generation).read_events(view, from, &mut events);
+    HistoryRows::of(at, record.generation()).read_events(view, from, &mut events);
     events
 }
 

@@ -75,11 +75,11 @@ impl OpenWorkScan {
                     let last = tasks.last().map(|(item, _)| item.clone());
                     let more = tasks.len() == left;
                     for tasks in tasks.chunk_by(|a, b| a.0.at == b.0.at) {
-                        let tags = head(view, &tasks[0].0.at).unwrap_or_default().tags;
+                        let record = head(view, &tasks[0].0.at).unwrap_or_default();
                         let ready =
                             tasks.iter().filter(|(item, task)| !is_paused(view, item, task));
                         self.found.extend(ready.map(|(item, task)| {
-                            let class = WorkClass::of_activity(task, &tags);
+                            let class = WorkClass::of_activity(task, record.tags());
                             let effect = Effect::ActivityReady { item: item.clone(), class };
                             OpenItem { since: task.scheduled, effect }
                         }));

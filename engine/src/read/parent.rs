@@ -63,13 +63,13 @@ impl GetParent {
             (InstanceKey::new(self.child.hub, &self.parent.instance), self.parent.link);
         let Some(record) = head(view, &at) else { return ParentAnswer::default() };
         // A repair moves the record of a child to the new generation, but keeps its number.
-        let is_known = link.generation == record.generation
-            || record.earlier.iter().any(|it| it.generation == link.generation);
-        let child = CHILDREN.get(view, (&at, record.generation, link.number)).filter(|child| {
+        let is_known = link.generation == record.generation()
+            || record.earlier().predecessors().iter().any(|it| it.generation == link.generation);
+        let child = CHILDREN.get(view, (&at, record.generation(), link.number)).filter(|child| {
             child.instance == self.child.instance && (is_known || child.previous_link == Some(link))
         });
         child.map_or_else(ParentAnswer::default, |child| ParentAnswer {
-            status: Some(record.status),
+            status: Some(record.status().into()),
             has_result: !child.is_open(),
         })
     }

@@ -76,8 +76,7 @@ pub(crate) fn is_paused(view: &dyn View, item: &ActionKey, task: &TaskRecord) ->
 /// Whether a retried activity must not go to a worker now. The leader then proposes `WithdrawAttempt`.
 pub fn is_attempt_unwanted(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> bool {
     let is_held = || {
-        super::active(view, &item.at, item.generation)
-            .is_some_and(|it| it.unanswered_timer.is_some())
+        super::active(view, &item.at, item.generation).is_some_and(|it| it.retries().await_turn())
     };
     task.has_ended_retries() || (task.retry.is_some() && is_held())
 }
@@ -94,10 +93,10 @@ pub(crate) fn retried_tasks(
     record: &InstanceRecord,
 ) -> Vec<(ActionKey, TaskRecord)> {
     // Most orchestrations end without an open step, and so without a read.
-    if record.pending == 0 {
+    if record.steps().pending() == 0 {
         return Vec::new();
     }
-    let mut tasks = later_attempts(at, record.generation).rows(view);
+    let mut tasks = later_attempts(at, record.generation()).rows(view);
     tasks.retain(|(_, task)| task.retry.is_some());
     tasks
 }
@@ -109,11 +108,11 @@ pub(super) fn visit_retried(
     record: &InstanceRecord,
     mut wants_more: impl FnMut(ActionKey, TaskRecord) -> bool,
 ) {
-    if record.pending == 0 || record.is_terminal() {
+    if record.steps().pending() == 0 || record.is_terminal() {
         return;
     }
     let (mut count, mut bytes) = (0, 0);
-    later_attempts(at, record.generation).visit(view, |item, task| {
+    later_attempts(at, record.generation()).visit(view, |item, task| {
         count += 1;
         bytes += task.encoded_len();
         let goes_on = task.retry.is_none() || wants_more(item, task);

@@ -30,7 +30,7 @@ pub(super) fn retried_step(
     record: &InstanceRecord,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Option<RetriedStep> {
-    if record.is_terminal() || record.pending == 0 {
+    if record.is_terminal() || record.steps().pending() == 0 {
         return None;
     }
     if let Some(step) = retried_by_server(view, at, record, &is_wanted) {

@@ -31,27 +31,28 @@ impl ExpectedEvent {
     pub fn of(view: &dyn View, command: &CompleteActivity, now: i64) -> Option<ExpectedEvent> {
         let item = command.task.key();
         let record = active(view, &item.at, item.generation)?;
-        if record.pending != 1 || record.is_suspended() || !record.accepts(Request::Turn) {
+        if record.steps().pending() != 1 || record.is_suspended() || !record.accepts(Request::Turn)
+        {
             return None;
         }
         // A failure that the server retries causes no event. Any other one must be stored before its turn returns, or the
         // leader could take the step's error for a bug of the orchestrator, and hold the instance.
         let task = task(view, &item)
             .filter(|_| command.failure.is_none() && command.retry_for.is_none())?;
-        let time = now.max(record.updated);
+        let time = now.max(record.updated());
         Some(ExpectedEvent {
             time,
             event: command.event(task.task_id, task.attempts(), time),
-            generation: record.generation,
-            history_events: record.history_events,
-            history_bytes: record.history_bytes,
+            generation: record.generation(),
+            history_events: record.history().events(),
+            history_bytes: record.history().bytes(),
             class: WorkClass::of_turn(&record),
         })
     }
 
     /// Whether the history is the same as at the time of the prediction.
     pub(super) fn follows(&self, record: &InstanceRecord) -> bool {
-        (self.generation, self.history_events) == (record.generation, record.history_events)
+        (self.generation, self.history_events) == (record.generation(), record.history().events())
     }
 }
 

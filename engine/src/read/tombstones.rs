@@ -112,7 +112,7 @@ pub(crate) fn tombstone_rows(
     let unlisted = &histories - &record.stored_generations().collect();
     let mut marked: Vec<_> = unlisted.iter().map(|it| HistoryRows::of(at, *it).range()).collect();
     let mut first = 0;
-    let replaced = record.replaced_executions();
+    let replaced = record.earlier().all();
     let kept = replaced.iter().map(|it| it.generation).filter(|it| *it <= last);
     for generation in kept.chain([last + 1]) {
         if first < generation {

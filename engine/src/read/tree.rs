@@ -103,7 +103,7 @@ pub fn tree_node(
     {
         return None;
     }
-    let generation = record.generation;
+    let generation = record.generation();
     let target = PurgeTarget { instance: at.instance.clone(), generation };
     let ended = record.is_terminal();
     let terminating = if ended {
@@ -124,9 +124,9 @@ pub fn tree_node(
         due_handler: due_handler(view, &at, &record).cloned(),
         has_failed: record.status() == OrchestrationStatus::Failed,
         takes_late_stop: record.takes_late_stop(false),
-        has_replaced_runs: !record.replaced_runs.is_empty(),
-        is_below_handler: record.parent.is_some() && record.handler_of.is_some(),
-        is_child_with_once: record.parent.is_some()
+        has_replaced_runs: !record.earlier().replaced_runs().is_empty(),
+        is_below_handler: record.parent().is_some() && record.handler_of().is_some(),
+        is_child_with_once: record.parent().is_some()
             && end_rules_of(view, hub).is_some_and(|rules| rules.runs_once(&record)),
     };
     let mut size = 0;
@@ -150,7 +150,8 @@ fn was_terminated_recursively(view: &dyn View, at: &InstanceKey, record: &Instan
     if record.status() != OrchestrationStatus::Terminated {
         return false;
     }
-    let last_turn = HistoryRows::of(at, record.generation).row(view, record.last_chunk);
+    let last_turn =
+        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk());
     last_turn.is_some_and(|row| {
         ChunkEvents::of(row).any(|event| match event_type(&event) {
             Some(EventType::ExecutionTerminated(terminated)) => terminated.recurse,

@@ -93,7 +93,7 @@ pub fn turn(
 ) -> Option<Result<Turn, Box<TurnTooLarge>>> {
     Some(turn_without_history(view, at, now, budget, events)?.map(|(mut turn, record)| {
         if !turn.history_omitted {
-            turn.history = super::events(view, at, record.generation, record.history_events);
+            turn.history = super::events(view, at, record.generation(), record.history().events());
             hide_events(&mut turn.history, &record);
         }
         turn
@@ -115,12 +115,12 @@ pub fn turn_without_history(
     budget: TurnBudget,
     events: TurnEvents<'_>,
 ) -> Option<Result<(Turn, InstanceRecord), Box<TurnTooLarge>>> {
-    let mut record = head(view, at).filter(|record| record.is_dispatchable())?;
+    let record = head(view, at).filter(|record| record.is_dispatchable())?;
     // A turn that is sent again gets the same events and the same time, unless another turn was committed since.
     let again = match events {
         TurnEvents::Again(again)
-            if again.generation == record.generation
-                && again.history_events == record.history_events =>
+            if again.generation == record.generation()
+                && again.history_events == record.history().events() =>
         {
             Some(again)
         }
@@ -129,10 +129,11 @@ pub fn turn_without_history(
 
     // The time of a turn must be later than the time of the previous turn (R3.27), and not earlier than any result in
     // the turn. So no timer seems to fire early, even if the clock of this leader is behind (R4.46).
-    let mut clock = now.max(record.clock.saturating_add(1));
+    let mut clock = now.max(record.clock().saturating_add(1));
     let mut through = Position::default();
     let mut new = vec![Bytes::new()];
-    let history_bytes = record.history_bytes + u64::from(record.history_events) * EVENT_OVERHEAD;
+    let history_bytes =
+        record.history().bytes() + u64::from(record.history().events()) * EVENT_OVERHEAD;
     let history_omitted = budget.history_bytes.is_some_and(|limit| history_bytes > limit);
     let mut bytes = if history_omitted { 0 } else { history_bytes };
     let (mut fits, mut taken, mut has_only_results) = (true, 0, true);
@@ -140,12 +141,12 @@ pub fn turn_without_history(
         // A starting event comes first in its turn. Otherwise an earlier event could complete the orchestration, and the
         // event would count as seen. Only the first turn of a run has it after `executionStarted`, so each run takes one.
         let starting = without_start(&event);
-        if starting.is_some() && taken > u32::from(!record.has_run) && !record.is_terminating() {
+        if starting.is_some() && taken > u32::from(!record.has_run()) && !record.is_terminating() {
             return ControlFlow::Break(());
         }
         let event = starting.unwrap_or(event);
         // The event of a repair causes the turn, but no worker sees it.
-        let hidden = record.rewinding && is_rewound(&event);
+        let hidden = record.repair().is_rewinding() && is_rewound(&event);
         bytes += if hidden { 0 } else { event.len() as u64 + EVENT_OVERHEAD };
         fits = bytes <= budget.bytes;
         let is_newer_than_turn = again.is_some_and(|again| position > again.through());
@@ -185,8 +186,8 @@ pub fn turn_without_history(
     let id = TurnId {
         hub: at.hub,
         instance: at.instance.clone(),
-        generation: record.generation,
-        history_events: record.history_events,
+        generation: record.generation(),
+        history_events: record.history().events(),
         through_sequence: through.sequence,
         through_sub: through.sub,
         clock,
@@ -201,12 +202,12 @@ pub fn turn_without_history(
     }
     let turn = Turn {
         id,
-        name: std::mem::take(&mut record.name),
-        execution_id: std::mem::take(&mut record.execution_id),
+        name: record.name().to_owned(),
+        execution_id: record.execution_id().to_owned(),
         history: Vec::new(),
         history_omitted,
         new_events: new,
-        span: record.span.take(),
+        span: record.span().cloned(),
         has_only_results,
     };
     Some(Ok((turn, record)))
@@ -231,20 +232,21 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
         };
         let end = Some(OrchestratorActionType::CompleteOrchestration(end));
         let action = wire::OrchestratorAction { id: NO_ID, orchestrator_action_type: end };
-        let custom_status = record.custom_status;
+        let custom_status = record.custom_status().cloned();
         let end =
             CompleteTurn { turn: id, actions: vec![action], custom_status, ..Default::default() };
         return Some(Command::CompleteTurn(end));
     }
     // The termination may already be in the history. While an orchestration is suspended, a Go worker consumes the
     // termination event but does not end the orchestration (R4.65).
-    if !record.is_suspended() || record.critical_section.is_some() {
+    if !record.is_suspended() || record.steps().critical_section().is_some() {
         return None;
     }
-    let last_turn = HistoryRows::of(at, record.generation).row(view, record.last_chunk)?;
+    let last_turn =
+        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())?;
     let reason = termination_output(ChunkEvents::of(last_turn))?;
     let instances = vec![at.instance.clone()];
-    let generation = Some(record.generation);
+    let generation = Some(record.generation());
     Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason, generation }))
 }
 
@@ -267,11 +269,11 @@ pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceReco
     let record = active(view, &id.at(), id.generation).filter(|it| it.accepts(Request::Turn))?;
     #[cfg(feature = "testing")]
     if durahub_proto::mistakes::Mistake::AcceptStaleTurn.is_on()
-        && record.history_events != id.history_events
+        && record.history().events() != id.history_events
     {
         return Some((record, inbox_through(view, &id.at(), id.through())));
     }
-    if record.history_events != id.history_events || id.inbox_events == 0 {
+    if record.history().events() != id.history_events || id.inbox_events == 0 {
         return None;
     }
     if let Some(expected) = id.expected_event {
@@ -284,9 +286,11 @@ pub(crate) fn current_turn(view: &dyn View, id: &TurnId) -> Option<(InstanceReco
 
 /// Removes the events that workers must not receive from a whole history (R4.82).
 pub fn hide_events(history: &mut Vec<Bytes>, record: &InstanceRecord) {
-    if !record.hidden.is_empty() {
+    if !record.history().hidden().is_empty() {
         let mut index = 0..;
-        history.retain(|_| index.next().is_none_or(|index| !record.hidden.contains(&index)));
+        history.retain(|_| {
+            index.next().is_none_or(|index| !record.history().hidden().contains(&index))
+        });
     }
 }
 

@@ -13,7 +13,8 @@ use super::failures::{is_nondeterminism, names_failed_step, quotes_words};
 use super::last_steps::LastSteps;
 use super::rewind::check_allowed;
 use super::{
-    ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls, timer_shift,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls,
+    timer_shift,
 };
 use crate::command::RepairOptions;
 use crate::decide::instances::backlog;
@@ -72,14 +73,14 @@ fn check_state(
 ) -> Result<(), Refusal> {
     let refuse = |reason| Err((reason, Vec::new()));
     match record.phase() {
-        Phase::Failed if record.dropped_events > 0 => refuse(SkipReason::EventsDropped),
+        Phase::Failed if record.kept().dropped() > 0 => refuse(SkipReason::EventsDropped),
         // Nothing says any more which step has failed, so the code could begin it like a new one.
-        Phase::Failed if record.lacks_requests => refuse(SkipReason::InterruptedRepair),
+        Phase::Failed if record.repair().lacks_requests() => refuse(SkipReason::InterruptedRepair),
         Phase::Failed => check_allowed(history, history.stored.saturating_sub(1), Some(options)),
         // Its children would have to wait for a turn that does not come.
         Phase::Active if record.is_suspended() || record.is_held() => refuse(SkipReason::OpenStep),
         // The repair begins a new generation, which the result of an activity or an entity call would not reach.
-        Phase::Active if !record.rewinding && record.repair_turn.is_none() => {
+        Phase::Active if !record.repair().is_rewinding() && !record.awaits_repair_turn() => {
             let open = history.steps.iter().position(Step::is_open_work);
             open.map_or(Ok(()), |number| Err((SkipReason::OpenStep, vec![number])))
         }
@@ -112,7 +113,8 @@ impl Continuation<'_> {
     fn take_failures_back(&mut self, options: &RepairOptions) {
         let history = self.history;
         // Otherwise the code may have given the step up, and has only waited for its end.
-        let repeats_own = self.record.reports_ends || self.has_step_error || options.repeats_failed;
+        let repeats_own =
+            self.record.reports_ends() || self.has_step_error || options.repeats_failed;
         for (&failure, &number) in &self.last.failed {
             let step = &history.steps[number];
             if self.last.pending.kept_failures.contains(&failure) {
@@ -208,7 +210,7 @@ impl Continuation<'_> {
         let unread =
             unread.filter(|it| it.kind == StepKind::EventReceived && it.first >= history.stored);
         let unread_bytes = unread.map(|it| history.encoded[it.first].len() as u64).sum();
-        if !backlog::can_arrive_at_once(self.record.history_bytes, unread_bytes) {
+        if !backlog::can_arrive_at_once(self.record.history().bytes(), unread_bytes) {
             return Err((SkipReason::TooManyEvents, Vec::new()));
         }
         self.turn.needs_all_events = true;
@@ -233,7 +235,7 @@ impl Continuation<'_> {
             None => arrivals,
         };
         self.turn.needs_reported_end = !unseen.is_empty();
-        if self.turn.needs_reported_end && !self.record.reports_ends {
+        if self.turn.needs_reported_end && !self.record.reports_ends() {
             return Err((SkipReason::MayHaveEnded, unseen));
         }
         self.check_old_code()
@@ -277,7 +279,7 @@ impl Continuation<'_> {
             inputs.filter(|it| *it >= rewrite.end && !rewrite.removed.contains(it)).collect();
         inbox.sort_unstable();
         rewrite.inbox = inbox;
-        rewrite.turn = Some(self.turn);
+        rewrite.mode = Mode::Continuation(self.turn);
         rewrite
     }
 }

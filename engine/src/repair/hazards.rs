@@ -1,7 +1,7 @@
 //! Finds the steps that a repair leaves as they are, and that can spoil its result. Only previews use them.
 
 use super::preview::{group, merge};
-use super::{Compensation, History, Rewrite, Step, StepEffect, StepGroup, StepKind};
+use super::{Compensation, History, Mode, Rewrite, Step, StepEffect, StepGroup, StepKind};
 use crate::state::InstanceRecord;
 
 /// The field `effect` of these steps has no meaning.
@@ -55,40 +55,41 @@ impl Hazards {
     /// For example, an order has received the event `paid`, has refunded it, and is reset to `ship`. The event stays in the history,
     /// so the order would ship without money. The engine cannot know that, but it can show the event to the operator.
     pub(super) fn of(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Hazards {
-        let before_reset = |number| rewrite.step.is_some_and(|target| number < target);
+        let before_reset = |number| rewrite.mode.reset_step().is_some_and(|target| number < target);
         // A reset to the end forgets nothing that the code has done.
-        let forgets = rewrite.step.is_some() && !rewrite.is_to_end;
+        let forgets = matches!(rewrite.mode, Mode::Reset { .. });
         let arrives = |event: usize| rewrite.inbox.binary_search(&event).is_ok();
         // A step and its timeout begin in the same turn.
         let fired_timers = history.steps.iter().filter(|it| {
             it.kind == StepKind::Timer && it.last.is_some_and(|fired| rewrite.keeps(fired))
         });
         let turns_with_timeout: Vec<_> = fired_timers.map(|it| history.turns[it.first]).collect();
-        let last_handler = record.handler.as_ref().map(|it| &it.instance);
-        let turn_of_reset = rewrite.step.map(|it| history.turns[history.steps[it].first]);
+        let last_handler = record.handler().map(|it| &it.instance);
+        let turn_of_reset =
+            rewrite.mode.reset_step().map(|it| history.turns[history.steps[it].first]);
         let may_be_undone = last_handler.is_some()
-            || !record.earlier_handlers.is_empty()
-            || !record.undone_with.is_empty();
+            || !record.earlier_handlers().is_empty()
+            || !record.undone_with().is_empty();
         Hazards {
             old_keys: steps(history, |number, step| {
                 let begins_in_old_turn =
                     !before_reset(number) && Some(history.turns[step.first]) == turn_of_reset;
                 may_be_undone && step.kind.has_side_effects() && begins_in_old_turn
             }),
-            handlers: last_handler.into_iter().chain(&record.earlier_handlers).cloned().collect(),
+            handlers: last_handler.into_iter().chain(record.earlier_handlers()).cloned().collect(),
             has_deadline: false,
             continued_children: Vec::new(),
             may_leave_descendants: false,
-            dropped_activities: (record.unawaited.as_ref().filter(|_| rewrite.is_to_end))
+            dropped_activities: (record.unawaited().filter(|_| rewrite.mode.is_to_end()))
                 .map_or(0, |it| it.dropped_count.saturating_sub(it.dropped.len() as u64)),
-            late_stop: record.late_stop.map(|_| history.instance.clone()).unwrap_or_default(),
-            undone_with: record.undone_with.clone(),
+            late_stop: record.late_stop().map(|_| history.instance.clone()).unwrap_or_default(),
+            undone_with: record.undone_with().to_owned(),
             kept_events: steps(history, |number, step| {
                 forgets && before_reset(number) && step.kind == StepKind::EventReceived
             }),
             late_events: steps(history, |_, step| {
                 let is_event = step.kind == StepKind::EventReceived;
-                rewrite.step.is_none() && is_event && arrives(step.first)
+                rewrite.mode.reset_step().is_none() && is_event && arrives(step.first)
             }),
             kept_failures: steps(history, |number, step| {
                 let has_finally_failed = !step.is_retried && history.failure(step).is_some();
@@ -101,7 +102,7 @@ impl Hazards {
                 step.kind.has_side_effects() && is_sent_again && had_timeout
             }),
             forgotten_timers: steps(history, |number, step| {
-                let is_forgotten = rewrite.step.is_some_and(|target| number >= target);
+                let is_forgotten = rewrite.mode.reset_step().is_some_and(|target| number >= target);
                 let has_fired = step.kind == StepKind::Timer && step.last.is_some();
                 is_forgotten && has_fired && !rewrite.renewed_timers.contains_key(&number)
             }),

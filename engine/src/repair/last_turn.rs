@@ -119,7 +119,7 @@ pub fn listed_error(
     let error = error.filter(|it| is_listed(it))?;
     let at = turn.at();
     let record = read::active(view, &at, turn.generation).filter(|it| !it.is_terminating())?;
-    let mut events = read::events(view, &at, record.generation, record.history_events);
+    let mut events = read::events(view, &at, record.generation(), record.history().events());
     events.extend(read::inbox(view, &at, None).into_iter().map(|(_, event)| event));
     (!comes_from_step(error, &events)).then(|| error.clone())
 }
@@ -172,7 +172,7 @@ fn has_only_new_ids(
     let ids = last_events.iter().filter_map(|it| EventId::decode(&it[..]).ok()).map(|it| it.id);
     let highest_id = ids.max().unwrap_or(i32::MIN);
     let has_request = highest_id > 0;
-    let is_whole_history = last_events.len() == record.history_events as usize;
+    let is_whole_history = last_events.len() == record.history().events() as usize;
     (has_request || is_whole_history) && actions.iter().all(|action| action.id > highest_id)
 }
 

@@ -101,9 +101,52 @@ pub enum ChildNeed {
     Continuation = 3,
 }
 
+/// The way in which a repair lets an orchestration continue. Steps are indices in [`History::steps`].
+#[derive(Default)]
+pub(crate) enum Mode {
+    /// The failed steps run again after the next turn.
+    #[default]
+    Rewind,
+    /// A rewind after which the orchestration only waits for failed children, and so needs no turn (R4.80).
+    RewindOfChildren,
+    /// The history ends before this step.
+    Reset { step: usize },
+    /// Only the turn of a termination is forgotten. It begins with this step.
+    ResetToEnd { step: usize },
+    /// The repair of a family. The next turn decides whether the removed requests run.
+    Continuation(ExpectedTurn),
+}
+
+impl Mode {
+    /// The first step that a reset forgets.
+    pub(crate) fn reset_step(&self) -> Option<usize> {
+        match self {
+            Mode::Reset { step } | Mode::ResetToEnd { step } => Some(*step),
+            Mode::Rewind | Mode::RewindOfChildren | Mode::Continuation(_) => None,
+        }
+    }
+
+    pub(crate) fn is_to_end(&self) -> bool {
+        matches!(self, Mode::ResetToEnd { .. })
+    }
+
+    pub(crate) fn expected_turn(&self) -> Option<&ExpectedTurn> {
+        match self {
+            Mode::Continuation(turn) => Some(turn),
+            _ => None,
+        }
+    }
+
+    /// Whether the new history can lack a whole turn, whose events then arrive again together with the overdue timers.
+    pub(crate) fn ends_between_turns(&self) -> bool {
+        matches!(self, Mode::ResetToEnd { .. } | Mode::Continuation(_))
+    }
+}
+
 /// The changes of a repair. Events are indices in [`History::events`], and steps are indices in [`History::steps`].
 #[derive(Default)]
 pub(crate) struct Rewrite {
+    pub(crate) mode: Mode,
     /// The new history consists of the events before this one, without those in `removed`.
     pub(crate) end: usize,
     pub(crate) removed: BTreeSet<usize>,
@@ -111,20 +154,12 @@ pub(crate) struct Rewrite {
     pub(crate) inbox: Vec<usize>,
     pub(crate) children: Vec<(usize, ChildNeed)>,
     pub(crate) effects: Vec<(usize, StepEffect)>,
-    /// Whether the orchestration only waits for failed children, and so needs no turn (R4.80).
-    pub(crate) only_waits: bool,
-    /// The step before which a reset continues.
-    pub(crate) step: Option<usize>,
     /// Whether the entity calls without a result stay open. Otherwise they are sent again.
     pub(crate) keeps_calls: bool,
     /// The ids of removed timers that the orchestrator does not create again, in ascending order. Later ids move down.
     pub(crate) unused_ids: Vec<i32>,
     /// The timers that get new time, each with this time in nanoseconds.
     pub(crate) renewed_timers: BTreeMap<usize, i64>,
-    /// Set if the next turn decides whether the removed requests run.
-    pub(crate) turn: Option<ExpectedTurn>,
-    /// Whether this is a reset that only takes a termination back.
-    pub(crate) is_to_end: bool,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.
@@ -139,7 +174,7 @@ impl Rewrite {
         options: Option<&RepairOptions>,
     ) -> Result<Rewrite, Refusal> {
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
-        let default = (record.kept_events > 0).then(RepairOptions::default);
+        let default = (record.kept().count() > 0).then(RepairOptions::default);
         let options = options.or(default.as_ref());
         match step {
             Some(_) if options.is_some_and(|it| it.to_end) => {
@@ -185,7 +220,7 @@ impl Rewrite {
             return Err((SkipReason::Cancelling, Vec::new()));
         }
         if request == Request::Rewind && record.accepts(request) {
-            if !record.undone_with.is_empty() {
+            if !record.undone_with().is_empty() {
                 return Err((SkipReason::UndoneAncestor, Vec::new()));
             }
             if record.is_undone() {
@@ -223,7 +258,7 @@ impl Rewrite {
 
     /// The row in the table of obstacles. A reset to the end repeats no completed step, so it counts as a rewind.
     pub(crate) fn rerun(&self) -> Rerun {
-        if self.step.is_some() && !self.is_to_end { Rerun::Reset } else { Rerun::Rewind }
+        if matches!(self.mode, Mode::Reset { .. }) { Rerun::Reset } else { Rerun::Rewind }
     }
 
     pub(crate) fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {
@@ -255,7 +290,7 @@ impl Rewrite {
 
 /// Whether each entity call without a result will still get one. Otherwise the end may have dropped the result.
 fn knows_open_calls(record: &InstanceRecord, options: Option<&RepairOptions>) -> bool {
-    options.is_some() && (!record.is_terminal() || record.keeps_results)
+    options.is_some() && (!record.is_terminal() || record.kept().keeps_results())
 }
 
 /// Returns the time by which a repair moves the open timers, in nanoseconds.
@@ -267,5 +302,5 @@ pub(crate) fn timer_shift(
     if !options.is_some_and(|it| it.shifts_timers) {
         return 0;
     }
-    record.completed.map_or(0, |ended| now.saturating_sub(ended).max(0))
+    record.completed().map_or(0, |ended| now.saturating_sub(ended).max(0))
 }

@@ -136,10 +136,10 @@ pub struct UndoneBy {
 
 impl UndoneBy {
     fn of(record: &InstanceRecord) -> Option<UndoneBy> {
-        let handler = if record.is_undone() { record.handler.as_ref() } else { None };
-        let ancestor = Some(&record.undone_with).filter(|it| !it.is_empty());
+        let handler = if record.is_undone() { record.handler() } else { None };
+        let ancestor = Some(record.undone_with()).filter(|it| !it.is_empty());
         Some(UndoneBy {
-            instance: ancestor.or_else(|| handler.map(|it| &it.instance))?.clone(),
+            instance: ancestor.or_else(|| handler.map(|it| it.instance.as_str()))?.to_owned(),
             is_complete: handler.is_some_and(|it| !it.is_due()),
             parent: record.parent_instance().unwrap_or_default().to_owned(),
         })
@@ -206,7 +206,7 @@ impl GetRepair {
         };
         if self.parent.is_some() {
             // The ancestors have answered for themselves.
-            record.undone_with.clear();
+            record.leave_compensation();
         }
         let mut answer =
             RepairAnswer { revision: Some(Revision::of(&record)), ..Default::default() };
@@ -241,7 +241,7 @@ impl GetRepair {
         if is_forgotten && record.has_running_handler() && !self.is_restart {
             return RepairAnswer { refusal: Some(SkipReason::RunningHandler.into()), ..answer };
         }
-        answer.execution_id.clone_from(&record.execution_id);
+        answer.execution_id = record.execution_id().to_owned();
         answer.parent = record.parent_ref();
         let history = History::read(view, &self.at, &record);
         let rewrite = if is_forgotten {
@@ -284,31 +284,32 @@ impl GetRepair {
                 answer
                     .steps
                     .extend(timers.map(|it| group(&history, (it, StepEffect::FiresAtOnce))));
-                answer.steps.extend((record.dropped_events > 0 && !is_forgotten).then(|| {
+                answer.steps.extend((record.kept().dropped() > 0 && !is_forgotten).then(|| {
                     StepGroup {
                         effect: StepEffect::Dropped.into(),
                         kind: StepKind::EventReceived.into(),
                         name: "An event beyond the limits of a history".to_owned(),
-                        count: record.dropped_events,
+                        count: record.kept().dropped(),
                         instance: history.instance.clone(),
                         number: history.steps.len() as u32,
                         further_instances: 0,
                     }
                 }));
-                answer.step = rewrite.step.map(|step| step as u32);
-                answer.compensation = rewrite.step.and_then(|step| compensation(&history, step));
+                answer.step = rewrite.mode.reset_step().map(|step| step as u32);
+                answer.compensation =
+                    rewrite.mode.reset_step().and_then(|step| compensation(&history, step));
                 let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
                 let has_ended_child = history
                     .steps
                     .iter()
                     .any(|it| it.child.is_some() && it.last.is_some_and(|end| rewrite.keeps(end)));
-                let is_continued_child = rewrite.is_to_end && self.parent.is_some();
+                let is_continued_child = rewrite.mode.is_to_end() && self.parent.is_some();
                 answer.hazards = Some(Hazards {
                     has_deadline: rules.deadline_for(&record, self.now).is_some(),
                     continued_children: Vec::from_iter(
                         is_continued_child.then(|| self.at.instance.clone()),
                     ),
-                    may_leave_descendants: rewrite.is_to_end
+                    may_leave_descendants: rewrite.mode.is_to_end()
                         && (has_ended_child
                             || read::earlier_generations(view, &self.at, &record).is_some()),
                     ..Hazards::of(&history, &record, &rewrite)
@@ -346,7 +347,8 @@ impl GetRepair {
         other: Option<&InstanceRecord>,
     ) -> RepairAnswer {
         let starts_again = self.need() != ChildNeed::Ended;
-        let is_replaced = other.is_some_and(|it| it.parent.is_none() && it.created >= self.since);
+        let is_replaced =
+            other.is_some_and(|it| it.parent().is_none() && it.created() >= self.since);
         if self.has_message && self.need() == ChildNeed::Continuation {
             // A termination may follow the message that the child still lacks.
             return refusal(SkipReason::Terminating);
@@ -369,8 +371,9 @@ impl GetRepair {
         {
             return refused;
         }
-        let first_of_other =
-            other.map(|it| it.first_generation.filter(|first| *first > 0).unwrap_or(it.generation));
+        let first_of_other = other.map(|it| {
+            it.first_generation().filter(|first| *first > 0).unwrap_or_else(|| it.generation())
+        });
         let further_children = Some(EarlierGenerations {
             instance: self.at.instance.clone(),
             first: 0,
@@ -398,7 +401,8 @@ impl GetRepair {
             if !rewrite.keeps(step.first) {
                 return due <= self.now
                     && rewrite
-                        .step
+                        .mode
+                        .reset_step()
                         .is_some_and(|target| is_created_with_old_clock(history, target, *number));
             }
             match step.last {

@@ -7,7 +7,8 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::renewal::renewed_timers;
 use super::{
-    ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef, knows_open_calls,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef,
+    knows_open_calls,
 };
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, Request, SkipReason};
@@ -33,6 +34,7 @@ pub(super) fn reset(
     }
     let renews_timers = options.is_some_and(|it| it.renews_timers);
     let start = Rewrite {
+        mode: Mode::Reset { step: target },
         end: history.steps[target].first,
         renewed_timers: if renews_timers {
             renewed_timers(history, target)
@@ -56,7 +58,7 @@ pub(super) fn forget_from(
     // A forgotten call and its repetition have the same request id, so their results could not be told apart.
     let keeps_calls =
         knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
-    let mut rewrite = Rewrite { step: Some(target), keeps_calls, ..start };
+    let mut rewrite = Rewrite { keeps_calls, ..start };
     let dropped =
         options.map_or_else(|| Ok(BTreeSet::new()), |it| dropped_events(history, target, it))?;
     // The orchestrator sends its events to itself again, so they must not also arrive from the old history.

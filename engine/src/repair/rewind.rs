@@ -20,7 +20,9 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::failures::{is_nondeterminism, is_step_error, names_failed_step, quotes, quotes_a_step};
 use super::retry_timers::{PendingRetries, closing_timers};
-use super::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls};
+use super::{
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls,
+};
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, Request, SkipReason};
 
@@ -65,9 +67,12 @@ pub(crate) fn rewind(
         }
     }
     rewrite.inbox = kept_events(history, &rewrite);
-    rewrite.only_waits = repeats_child
+    if repeats_child
         && steps().all(|(_, step)| rewrite.keeps(step.first))
-        && !options.is_some_and(|it| it.defers_children);
+        && !options.is_some_and(|it| it.defers_children)
+    {
+        rewrite.mode = Mode::RewindOfChildren;
+    }
     Ok(rewrite)
 }
 

@@ -63,10 +63,10 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) fn read(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> History {
-        let mut encoded = read::events(view, at, record.generation, record.history_events);
+        let mut encoded = read::events(view, at, record.generation(), record.history().events());
         let stored = encoded.len();
         encoded.extend(read::unprocessed_events(view, at, record));
-        History::of(at, encoded, stored, read::children(view, at, record.generation))
+        History::of(at, encoded, stored, read::children(view, at, record.generation()))
     }
 
     /// The first `stored` events are those of the history.

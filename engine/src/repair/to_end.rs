@@ -8,7 +8,7 @@
 use durahub_proto::wire::history_event::EventType;
 
 use super::reset::forget_from;
-use super::{ChildNeed, History, Refusal, Rewrite, StepEffect};
+use super::{ChildNeed, History, Mode, Refusal, Rewrite, StepEffect};
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
@@ -24,7 +24,7 @@ pub(super) fn rewrite(
         |index: &usize| matches!(history.event(*index), Some(EventType::OrchestratorStarted(_)));
     let end = (0..history.stored).rfind(begins_turn).unwrap_or(0);
     let target = history.steps.partition_point(|step| step.first < end);
-    let start = Rewrite { end, is_to_end: true, ..Default::default() };
+    let start = Rewrite { end, mode: Mode::ResetToEnd { step: target }, ..Default::default() };
     let mut rewrite = forget_from(history, record, target, start, options)?;
 
     // A failure that only the termination has caused is no result.
@@ -58,9 +58,9 @@ fn refusal(record: &InstanceRecord) -> Option<SkipReason> {
         Phase::Cancelled => Some(SkipReason::Cancelled),
         Phase::Terminating => Some(SkipReason::Terminating),
         phase if phase != Phase::Terminated => Some(SkipReason::NotTerminated),
-        _ if !record.undone_with.is_empty() => Some(SkipReason::UndoneAncestor),
+        _ if !record.undone_with().is_empty() => Some(SkipReason::UndoneAncestor),
         // Even a handler that does not compensate may have told the customer that the order is void.
-        _ if record.handler.as_ref().is_some_and(|it| it.has_begun_step) => {
+        _ if record.handler().is_some_and(|it| it.has_begun_step) => {
             Some(SkipReason::HandlerHasBegun)
         }
         _ => None,

@@ -5,8 +5,8 @@ use prost::Message as _;
 use super::{METADATA, Repartition, Row};
 use crate::state::tables::*;
 use crate::state::{
-    ChildIndex, HubId, HubRecord, InstanceKey, InstanceRecord, KeyRecord, LimitCounter, ListCursor,
-    PermitRecord, TermIndex,
+    ChildIndex, HubId, HubRecord, InstanceKey, KeyRecord, LimitCounter, ListCursor, PermitRecord,
+    StoredInstance, TermIndex,
 };
 
 /// Converts one row. Returns `None` if the row is invalid.
@@ -103,7 +103,7 @@ impl Repartition {
     fn move_instance(&mut self, row: Row) -> Option<()> {
         let at = INSTANCES.parse(&row.key)?;
         self.with_instances.insert(row.group);
-        if InstanceRecord::decode(row.value.clone()).ok()?.is_counted_as_held
+        if StoredInstance::decode(row.value.clone()).ok()?.is_counted_as_held
             && let Some(partition) = self.new_partition_of(&at)
         {
             *self.held.entry((partition, at.hub)).or_default() += 1;

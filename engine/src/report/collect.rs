@@ -21,7 +21,7 @@ const REFUSED_STARTS: [&str; 3] =
 /// `omits_unstarted` says whether the command has [`Feature::UnstartedChildren`](crate::command::Feature::UnstartedChildren).
 pub(crate) fn collect(history: &History, record: &InstanceRecord, omits_unstarted: bool) -> Report {
     let mut report = Report {
-        omitted_events: record.dropped_events.into(),
+        omitted_events: record.kept().dropped().into(),
         was_repaired: record.is_rewound(),
         ..Default::default()
     };
@@ -66,15 +66,15 @@ pub(crate) fn summary(
     });
     ReportEntry::default()
         .member("instanceId", history.instance.as_str())
-        .member("executionId", record.execution_id.as_str())
-        .member("name", record.name.as_str())
+        .member("executionId", record.execution_id())
+        .member("name", record.name())
         .member("parentInstanceId", record.parent_instance())
         .member("cause", cause)
         .payload("reason", reason)
         .json("failure", failure_json(end.failure_details.as_ref()))
-        .json("tags", Value::from_iter(record.tags.clone()).to_string())
+        .json("tags", Value::from_iter(record.tags().clone()).to_string())
         .payload("input", input)
-        .payload("customStatus", record.custom_status.as_ref())
+        .payload("customStatus", record.custom_status())
 }
 
 impl Report {
@@ -89,9 +89,9 @@ impl Report {
         let is_unreported =
             |step: &&Step| lacks_report(step) && !has_never_started(history, step, refusals);
         self.omitted_steps += history.steps.iter().filter(is_unreported).count() as u64;
-        self.omitted_steps += u64::from(record.earlier_children.map_or(0, |it| it.carried));
+        self.omitted_steps += u64::from(record.earlier_children().map_or(0, |it| it.carried));
         // Most descendants that the cancel has found are already counted.
-        let found = record.cancel.as_ref().map_or(0, |it| it.unreported);
+        let found = record.cancel().map_or(0, |it| it.unreported);
         self.omitted_steps = self.omitted_steps.max(found.into());
     }
 
@@ -134,11 +134,11 @@ fn has_never_started(history: &History, step: &Step, refusals: &[&str]) -> bool 
 /// Returns the numbers of the activities that no worker has received, in ascending order.
 fn unsent_steps(history: &History, record: &InstanceRecord) -> Vec<usize> {
     // A repair and an operator can send a step again whose first copy has reached a worker.
-    let has_copies = record.is_rewound() || !record.interventions.is_empty();
+    let has_copies = record.is_rewound() || !record.interventions().made().is_empty();
     if has_copies {
         return Vec::new();
     }
-    let Some(cancel) = record.cancel.as_ref() else { return Vec::new() };
+    let Some(cancel) = record.cancel() else { return Vec::new() };
     let is_open = |step: &Step| step.kind == StepKind::Activity && step.last.is_none();
     let id_of = |number: usize| history.events[history.steps[number].first].event_id;
     let mut open: Vec<_> =

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
-use super::{InstanceRecord, Position};
+use super::Position;
 use crate::event::event_type;
 use crate::read::hash_event;
 
@@ -69,12 +69,5 @@ impl Backlog {
         }
         self.events += 1;
         self.bytes += event.len() as u64;
-    }
-}
-
-impl InstanceRecord {
-    /// Number of the external events in the backlog.
-    pub fn backlog_events(&self) -> u32 {
-        self.backlog.as_ref().map_or(0, |backlog| backlog.events)
     }
 }

@@ -136,6 +136,6 @@ impl HandlerRef {
 
 impl InstanceRecord {
     pub(crate) fn has_running_handler(&self) -> bool {
-        self.handler.as_deref().is_some_and(HandlerRef::is_running)
+        self.handler().is_some_and(HandlerRef::is_running)
     }
 }

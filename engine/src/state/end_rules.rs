@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use durahub_proto::own::Limit;
 
-use super::{Deadline, InstanceRecord, NamePattern};
+use super::{CancelRequest, Deadline, InstanceRecord, NamePattern};
 use crate::command::{COMMAND_SET, Feature};
 use crate::functions::HTTP_CHILD;
 
@@ -70,14 +70,30 @@ impl EndRules {
 
     /// Returns the handler that starts if an orchestration ends now, without completing.
     pub fn handler_at_end(&self, record: &InstanceRecord) -> Option<HandlerRule<'_>> {
-        if record.handler_of.is_some() || record.starts_no_handler {
+        self.handler_after(record, record.requested_cancel().map(|it| &it.request))
+    }
+
+    /// Like [`EndRules::handler_at_end`], if a client cancelled the orchestration now.
+    pub fn handler_after_cancel(&self, record: &InstanceRecord) -> Option<HandlerRule<'_>> {
+        match record.cancel() {
+            Some(_) => self.handler_at_end(record),
+            None => self.handler_after(record, Some(&CancelRequest::default())),
+        }
+    }
+
+    fn handler_after(
+        &self,
+        record: &InstanceRecord,
+        cancel: Option<&CancelRequest>,
+    ) -> Option<HandlerRule<'_>> {
+        if record.handler_of().is_some() || record.starts_no_handler() {
             return None;
         }
-        let on_failure = self.handler_for(&record.name, false);
-        let Some(cancel) = record.requested_cancel() else { return on_failure };
+        let on_failure = self.handler_for(record.name(), false);
+        let Some(cancel) = cancel else { return on_failure };
         // An application that never cancels has rules only for failures, and a failure must undo its children too.
-        let substitute = on_failure.filter(|it| it.undoes && cancel.request.follows_failure);
-        self.handler_for(&record.name, true).or(substitute)
+        let substitute = on_failure.filter(|it| it.undoes && cancel.follows_failure);
+        self.handler_for(record.name(), true).or(substitute)
     }
 
     /// Returns the names of the current handlers, some of them repeatedly.
@@ -87,11 +103,11 @@ impl EndRules {
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one.
     pub fn is_undoing(&self, record: &InstanceRecord) -> bool {
-        match (&record.handler_of, &record.ancestors) {
+        match (record.handler_of(), record.ancestors()) {
             (None, _) => false,
             (_, Some(ancestors)) => ancestors.await_undoing,
             // Before `Feature::Waivers`, a restart has removed the ancestors of a handler.
-            (_, None) => self.only_undoes(&record.name),
+            (_, None) => self.only_undoes(record.name()),
         }
     }
 
@@ -113,20 +129,20 @@ impl EndRules {
 
     /// Like [`EndRules::runs_once`], for a command that states a command set.
     pub(crate) fn runs_once_in_set(&self, command_set: u32, record: &InstanceRecord) -> bool {
-        let name = record.name.to_lowercase();
+        let name = record.name().to_lowercase();
         let Some((pattern, is_once)) = NamePattern::choose(&self.once, &name) else { return false };
         // This child has the same id in each round of a loop, and the app cannot choose another one.
         let is_exempt = name == HTTP_CHILD
             && !NamePattern(pattern).is_exact()
             && command_set >= Feature::HttpChildren.command_set();
-        *is_once && !is_exempt && record.handler_of.is_none()
+        *is_once && !is_exempt && record.handler_of().is_none()
     }
 
     /// Returns the deadline of an orchestration whose time begins at `since`.
     pub(crate) fn deadline_for(&self, record: &InstanceRecord, since: i64) -> Option<Deadline> {
-        let milliseconds = *NamePattern::choose(&self.deadlines, &record.name.to_lowercase())?.1;
+        let milliseconds = *NamePattern::choose(&self.deadlines, &record.name().to_lowercase())?.1;
         let due = since.saturating_add_unsigned(milliseconds.saturating_mul(1_000_000));
-        (record.handler_of.is_none() && milliseconds != Limit::NEVER)
+        (record.handler_of().is_none() && milliseconds != Limit::NEVER)
             .then_some(Deadline { since, due })
     }
 
@@ -137,7 +153,7 @@ impl EndRules {
         record: &InstanceRecord,
         earliest_start: i64,
     ) -> Option<Deadline> {
-        let stored = record.deadline?;
+        let stored = record.deadline()?;
         let delay = earliest_start.saturating_sub(stored.since).max(0);
         let due = self.deadline_for(record, stored.since)?.due.max(stored.due);
         Some(Deadline { since: stored.since + delay, due: due.saturating_add(delay) })

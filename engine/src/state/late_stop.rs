@@ -29,19 +29,19 @@ impl InstanceRecord {
     /// Whether a person, a program or a deadline has asked for the end.
     pub(crate) fn is_stopped_on_purpose(&self) -> bool {
         let has_stopped = !matches!(self.phase(), Phase::Active | Phase::Completed);
-        self.late_stop.is_some() || (has_stopped && !self.is_stopped_by_failure())
+        self.late_stop().is_some() || (has_stopped && !self.is_stopped_by_failure())
     }
 
     /// Whether a client has cancelled the orchestration or an ancestor.
     pub(crate) fn is_cancelled_by_client(&self) -> bool {
         let request = self.requested_cancel().map(|it| &it.request);
         request.is_some_and(|it| !it.follows_failure && !it.is_deadline)
-            || self.late_stop.is_some_and(|it| it.is_cancellation)
+            || self.late_stop().is_some_and(|it| it.is_cancellation)
     }
 
     /// Whether a cancellation, or else a termination, would change [`InstanceRecord::late_stop`].
     pub fn takes_late_stop(&self, is_cancellation: bool) -> bool {
-        let is_new = self.late_stop.is_none_or(|it| is_cancellation && !it.is_cancellation);
+        let is_new = self.late_stop().is_none_or(|it| is_cancellation && !it.is_cancellation);
         is_new && self.is_stopped_by_failure()
     }
 }
@@ -49,9 +49,9 @@ impl InstanceRecord {
 impl EndRules {
     /// Whether the cancellation of a failed orchestration would promise a handler that can no longer start.
     pub fn needs_handler_after_failure(&self, record: &InstanceRecord) -> bool {
-        let Some(rule) = self.handler_for(&record.name, true) else { return false };
-        let is_same = self.handler_for(&record.name, false).is_some_and(|it| it.name == rule.name);
-        let has_run = record.handler.as_ref().is_some_and(|it| it.undoes || is_same);
-        record.phase() == Phase::Failed && record.handler_of.is_none() && !has_run
+        let Some(rule) = self.handler_for(record.name(), true) else { return false };
+        let is_same = self.handler_for(record.name(), false).is_some_and(|it| it.name == rule.name);
+        let has_run = record.handler().is_some_and(|it| it.undoes || is_same);
+        record.phase() == Phase::Failed && record.handler_of().is_none() && !has_run
     }
 }

@@ -37,8 +37,8 @@ pub(crate) fn held_key<'a>(
     at: &'a InstanceKey,
     record: &InstanceRecord,
 ) -> Option<(u32, String, &'a str)> {
-    let hold = record.hold.as_ref().filter(|it| it.is_indexed)?;
-    Some((at.hub, hash_text(&format!("{}\n{}", record.name, hold.error_name())), &at.instance))
+    let hold = record.hold().filter(|it| it.is_indexed)?;
+    Some((at.hub, hash_text(&format!("{}\n{}", record.name(), hold.error_name())), &at.instance))
 }
 
 /// Returns the fields of a key in [`LOCK_REQUESTS`].

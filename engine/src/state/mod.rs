@@ -14,6 +14,7 @@ mod end_rules;
 mod entity;
 pub(crate) mod history;
 pub(crate) mod history_chunk;
+mod hold;
 mod hub;
 mod instance;
 mod job;
@@ -24,9 +25,9 @@ pub mod message;
 mod name_pattern;
 mod permit;
 mod phase;
-mod repair;
 mod repair_turn;
 mod request_key;
+mod rerun;
 mod restored;
 mod retry;
 mod schedule;
@@ -54,8 +55,15 @@ pub use entity::{
 };
 pub(crate) use history::HistoryRows;
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
+pub use hold::{Hold, type_name};
 pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
-pub use instance::{InstanceRecord, Suspension, TerminationCascade};
+pub use instance::{
+    EARLIER_EXECUTIONS_MAX, EarlierExecution, EarlierExecutions, ExternalEvents, HandlerRole,
+    HistorySize, INTERVENTIONS_MAX, InstanceRecord, Intervention, Interventions,
+    KEPT_GENERATIONS_MAX, KeptEvents, NextAttempt, PendingSteps, Phase, RepairState, Retries,
+    StoredInstance, Suspension, TerminationCascade,
+};
+pub(crate) use instance::{Identity, NewGeneration, Origin, Successor};
 pub use job::{
     EarlierProgress, JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT,
     SkipReason, SkippedInstance,
@@ -69,16 +77,11 @@ pub use permit::{
     CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
     WorkLimit, WorkLimits,
 };
-pub(crate) use phase::Rerun;
-pub use phase::is_terminal;
-pub use phase::{Phase, Request, Verdict};
-pub use repair::{
-    EARLIER_EXECUTIONS_MAX, EarlierExecution, Hold, INTERVENTIONS_MAX, Intervention, NextAttempt,
-};
-pub use repair::{KEPT_GENERATIONS_MAX, type_name};
+pub use phase::{Request, Verdict, is_terminal};
 pub use repair_turn::{RepairTurn, RepeatedStep};
 pub use request_key::KeyKind;
 pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
+pub(crate) use rerun::Rerun;
 pub use restored::RestoreMark;
 pub(crate) use retry::IndexedRetry;
 pub use retry::Retry;

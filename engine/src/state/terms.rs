@@ -57,14 +57,14 @@ pub(crate) fn term_rows(at: &InstanceKey, record: &InstanceRecord) -> BTreeSet<V
     if at.is_entity() {
         return BTreeSet::new();
     }
-    let mut terms = vec![name_term(&record.name)];
-    match record.tags.len() <= TAGS_MAX {
-        true => terms.extend(record.tags.iter().map(|(key, value)| tag_term(key, value))),
+    let mut terms = vec![name_term(record.name())];
+    match record.tags().len() <= TAGS_MAX {
+        true => terms.extend(record.tags().iter().map(|(key, value)| tag_term(key, value))),
         false => terms.push(MANY_TAGS.to_owned()),
     }
-    let ended = record.completed.map(|time| (ENDED, time));
+    let ended = record.completed().map(|time| (ENDED, time));
     let mut keys = BTreeSet::new();
-    for time in std::iter::once((CREATED, record.created)).chain(ended) {
+    for time in std::iter::once((CREATED, record.created())).chain(ended) {
         let key = |term: &str| INSTANCES_BY_TERM.key((at.hub, term, time, &at.instance));
         let fitting = |full: Vec<u8>| if full.len() <= KEY_BYTES { full } else { key(ANY) };
         keys.extend(terms.iter().map(|term| fitting(key(term))));

@@ -38,9 +38,9 @@ pub struct Ancestors {
 impl Ancestors {
     /// Returns the ancestors for a child or the handler of `record`.
     pub(crate) fn below(record: &InstanceRecord) -> Ancestors {
-        let is_root = record.parent.is_none() && record.ancestors.is_none();
-        let mut ancestors = record.ancestors.as_deref().cloned().unwrap_or_default();
-        let (names, name) = (&mut ancestors.names, record.name.to_lowercase());
+        let is_root = record.parent().is_none() && record.ancestors().is_none();
+        let mut ancestors = record.ancestors().cloned().unwrap_or_default();
+        let (names, name) = (&mut ancestors.names, record.name().to_lowercase());
         if (is_root || !names.is_empty()) && !names.contains(&name) {
             names.push(name);
         }
@@ -61,12 +61,12 @@ impl Ancestors {
 impl InstanceRecord {
     /// Whether the own handler may have undone a step of this generation.
     pub(crate) fn is_undone(&self) -> bool {
-        self.handler.as_ref().is_some_and(|it| it.undoes && it.has_begun_step)
+        self.handler().is_some_and(|it| it.undoes && it.has_begun_step)
     }
 
     /// Whether the own handler undoes, and has completed.
     pub(crate) fn has_completed_undoing(&self) -> bool {
-        let handler = self.handler.as_ref();
+        let handler = self.handler();
         handler.is_some_and(|it| it.undoes && it.status() == OrchestrationStatus::Completed)
     }
 
@@ -74,23 +74,18 @@ impl InstanceRecord {
     ///
     /// A child whose undoing is due keeps its id occupied. Otherwise its parent's retry would find the id free, and pay again.
     pub fn handler_before_purge(&self) -> Option<&String> {
-        self.due_handler().filter(|_| self.parent.is_some())
+        self.due_handler().filter(|_| self.parent().is_some())
     }
 
     /// Returns the id of the own handler, while its undoing is due.
     pub(crate) fn due_handler(&self) -> Option<&String> {
-        self.handler.as_ref().filter(|it| it.is_due()).map(|it| &it.instance)
+        self.handler().filter(|it| it.is_due()).map(|it| &it.instance)
     }
 
     /// Number of the kept events that a handler may have got.
     pub(crate) fn events_seen_by_handler(&self) -> usize {
-        let unknown = if self.handler.is_some() { self.kept_events } else { 0 };
-        self.events_of_handler.unwrap_or(unknown) as usize
-    }
-
-    /// Whether the orchestration is a handler, and not only a descendant of one.
-    pub fn is_handler(&self) -> bool {
-        self.handler_of.is_some() && self.parent.is_none()
+        let unknown = if self.handler().is_some() { self.kept().count() } else { 0 };
+        self.kept().given_to_handler().unwrap_or(unknown) as usize
     }
 
     /// Whether this is a handler whose undoing is due.
@@ -98,13 +93,13 @@ impl InstanceRecord {
         self.is_handler()
             && rules.is_undoing(self)
             && self.status() != OrchestrationStatus::Completed
-            && !self.is_waived
+            && !self.is_waived()
     }
 
     /// Whether this is a handler that a person must look at: it has failed, or has ended while its undoing is due.
     pub(crate) fn needs_person(&self, rules: &EndRules) -> bool {
         let has_failed = self.status() == OrchestrationStatus::Failed;
-        (has_failed && self.is_handler() && !self.is_waived)
+        (has_failed && self.is_handler() && !self.is_waived())
             || (self.is_terminal() && self.is_due(rules))
     }
 }

@@ -70,7 +70,7 @@ fn counts_are_exact_although_instances_change_during_the_first_scan() {
     let mut expected = CountsAnswer { is_complete: true, ..Default::default() };
     for record in INSTANCES.with(()).values(&partition) {
         expected.total.add(record.status(), 1);
-        expected.names.entry(record.name.clone()).or_default().add(record.status(), 1);
+        expected.names.entry(record.name().to_owned()).or_default().add(record.status(), 1);
     }
     assert_eq!(GetCounts { hub: HUB }.run(&partition), expected);
 

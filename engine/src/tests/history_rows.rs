@@ -59,7 +59,7 @@ fn merged_history_has_the_same_events_in_every_part() {
     assert_eq!(encoded_history(&merged.rows, &key("a")), events);
 
     // A reader can have these positions from the time before the merge.
-    let generation = read::head(&merged.rows, &key("a")).unwrap().generation;
+    let generation = read::head(&merged.rows, &key("a")).unwrap().generation();
     for (from, end) in [(0, 3), (0, 9), (3, 6), (3, 9), (6, 9)] {
         let query = GetHistoryPart { at: key("a"), generation, from, end, bytes: 1 };
         let part = query.run(&merged.rows).part.unwrap();
@@ -71,7 +71,7 @@ fn merged_history_has_the_same_events_in_every_part() {
 #[test]
 fn part_can_begin_inside_a_later_row() {
     let partition = run(false, wire::OrchestrationStatus::Completed, "x");
-    let generation = read::head(&partition.rows, &key("a")).unwrap().generation;
+    let generation = read::head(&partition.rows, &key("a")).unwrap().generation();
     let query = GetHistoryPart { at: key("a"), generation, from: 4, end: 9, bytes: 1 };
     let part = query.run(&partition.rows).part.unwrap();
     assert_eq!(part.events, encoded_history(&partition.rows, &key("a"))[4..6]);

@@ -35,7 +35,7 @@ impl TestPartition {
         Command::ControlStep(ControlStep {
             hub: HUB,
             instance: "a".into(),
-            generation: self.record("a").generation,
+            generation: self.record("a").generation(),
             control: StepControl::Drop.into(),
             event_hash: found.events[0].hash,
             ..Default::default()
@@ -112,7 +112,7 @@ fn a_dropped_event_is_in_no_turn_and_the_others_keep_their_order() {
     assert!(!partition.propose(command).has_changes());
     assert!(!partition.complete_turn(&running.id, Vec::new()).is_ok());
     assert_eq!(partition.news(), ["EventRaised#-1 first", "EventRaised#-1 last"]);
-    assert_eq!(partition.record("a").raised_events, 2);
+    assert_eq!(partition.record("a").events().unprocessed(), 2);
 }
 
 #[test]
@@ -138,5 +138,5 @@ fn dropping_the_only_event_ends_the_hold_and_records_a_waiting_suspension() {
     partition.propose(partition.drop_command("wrong"));
 
     assert_eq!(partition.held_by_error(), []);
-    assert!(partition.record("a").suspension.unwrap().recorded);
+    assert!(partition.record("a").suspension().unwrap().recorded);
 }

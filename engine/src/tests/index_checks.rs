@@ -58,11 +58,14 @@ pub(crate) fn check_retries(rows: &Rows) {
         }
         let record = read::active(rows, &item.at, item.generation);
         let record = record.unwrap_or_else(|| panic!("{item:?} has outlived its generation"));
-        assert!(record.pending > 0, "{item:?} is no pending step");
+        assert!(record.steps().pending() > 0, "{item:?} is no pending step");
         assert_eq!(task.is_cancelled, record.is_cancelling(), "{item:?}");
         if read::is_paused(rows, &item, &task) {
             assert!(!record.is_cancelling(), "the cancel waits for the pause of {item:?}");
-            assert!(item.first_number() >= record.retries_from, "{item:?} has outlived a timer");
+            assert!(
+                item.first_number() >= record.retries().ended_below(),
+                "{item:?} has outlived a timer"
+            );
         }
     }
     expected.sort_by(|a, b| a.0.cmp(&b.0));
@@ -87,9 +90,13 @@ fn check_backlogs(rows: &Rows) {
             }
             assert!(!position.is_in_backlog() || backlog.events > 0, "{at:?}");
         }
-        assert_eq!(record.backlog_events(), backlog.events, "{at:?}");
-        if let Some(stored) = record.backlog {
-            assert_eq!((stored.bytes, record.raised_events), (backlog.bytes, raised), "{at:?}");
+        assert_eq!(record.events().in_backlog(), backlog.events, "{at:?}");
+        if let Some(stored) = record.events().backlog() {
+            assert_eq!(
+                (stored.bytes, record.events().unprocessed()),
+                (backlog.bytes, raised),
+                "{at:?}"
+            );
         }
     }
 }
@@ -113,9 +120,11 @@ fn check_search_index(rows: &Rows) {
 fn check_histories(rows: &Rows) {
     let mut unlisted = stored_histories(rows);
     for (at, record) in INSTANCES.with(()).rows(rows) {
-        let replaced = record.replaced_executions();
+        let replaced = record.earlier().all();
         let earlier = replaced.iter().map(|it| (it.generation, it.history_events));
-        for (generation, events) in earlier.chain([(record.generation, record.history_events)]) {
+        for (generation, events) in
+            earlier.chain([(record.generation(), record.history().events())])
+        {
             let stored = read::events(rows, &at, generation, events).len();
             assert_eq!(stored, events as usize, "generation {generation} of {at:?}");
             unlisted.remove(&(at.clone(), generation));

@@ -92,7 +92,9 @@ fn run(
 fn a_repeated_step_raises_no_second_event() {
     let mut partition = ten_instances(false);
     run(&mut partition, JobAction::RaiseEvent, |_| ());
-    assert!(ids().all(|id| read::head(&partition.rows, &key(&id)).unwrap().raised_events == 1));
+    assert!(
+        ids().all(|id| read::head(&partition.rows, &key(&id)).unwrap().events().unprocessed() == 1)
+    );
 }
 
 #[test]
@@ -105,8 +107,9 @@ fn an_instance_that_fails_again_does_not_run_a_third_time() {
         let (mut partition, mut runs) = (ten_instances_in(empty, true), 0);
         run(&mut partition, action, |partition| runs += fail_all(partition));
         assert_eq!((runs, progress(&partition).changed), (10, 10));
-        let executions: std::collections::BTreeSet<_> =
-            ids().map(|id| read::head(&partition.rows, &key(&id)).unwrap().execution_id).collect();
+        let executions: std::collections::BTreeSet<_> = ids()
+            .map(|id| read::head(&partition.rows, &key(&id)).unwrap().execution_id().to_owned())
+            .collect();
         assert_eq!(executions.len(), 10);
     }
 }

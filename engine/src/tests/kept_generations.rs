@@ -33,7 +33,7 @@ impl TestPartition {
             EventType::ExecutionCompleted(end) => String::from(end.result.unwrap()),
             other => panic!("a kept history ends with {other:?}"),
         };
-        record.kept_generations.iter().map(last_event).map(next_input).collect()
+        record.earlier().kept_generations().iter().map(last_event).map(next_input).collect()
     }
 }
 
@@ -56,7 +56,7 @@ fn the_newest_histories_stay_with_their_last_turns_and_need_no_sweeper() {
     assert_eq!(partition.kept_months(), ["4", "5", "6"]);
     assert_eq!(rows[3], rows[5]);
 
-    let newest = partition.record("a").kept_generations.pop().unwrap();
+    let newest = partition.record("a").earlier().kept_generations().last().cloned().unwrap();
     let events = read::events(&partition.rows, &key("a"), newest.generation, 0);
     assert!(events.iter().map(show_brief).any(|it| it.starts_with("TaskCompleted")));
     partition.check_replay();

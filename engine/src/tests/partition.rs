@@ -82,7 +82,7 @@ pub(crate) fn next_turn(rows: &Rows, instance: &str, now: i64) -> Option<read::T
 /// Returns the encoded history events of an instance. The result is empty if the instance does not exist.
 pub(crate) fn encoded_history(rows: &Rows, at: &InstanceKey) -> Vec<Bytes> {
     let record = read::head(rows, at).unwrap_or_default();
-    read::events(rows, at, record.generation, record.history_events)
+    read::events(rows, at, record.generation(), record.history().events())
 }
 
 /// Returns the waiting messages for which `is_wanted` returns `true`, in the order of sending.

@@ -167,7 +167,11 @@ fn a_job_acts_once_on_each_instance_through_two_repartitions() {
     let mut cluster = cluster.restored(5, &[]);
     (1..=5).for_each(|partition| while !cluster.advance_job(partition) {});
     for id in ids(60) {
-        assert_eq!(read::head(&cluster.of(&id).rows, &key(&id)).unwrap().raised_events, 1, "{id}");
+        assert_eq!(
+            read::head(&cluster.of(&id).rows, &key(&id)).unwrap().events().unprocessed(),
+            1,
+            "{id}"
+        );
     }
     let progress = |it: &TestPartition| GetJobs { hub: HUB, number: None }.run(&it.rows).progress;
     assert_eq!(cluster.0.iter().flat_map(progress).map(|(_, it)| it.changed).sum::<u64>(), 60);

@@ -100,13 +100,13 @@ impl HubView {
                     .to_owned(),
             ];
         }
-        let mut warnings = Vec::from_iter(match &record.handler_of {
+        let mut warnings = Vec::from_iter(match record.handler_of() {
             Some(handled) => Some(format!(
                 "the instance handles the end of {handled}, and starts no handler itself"
             )),
-            None => self.missing_handler(&record.name, has_descendants),
+            None => self.missing_handler(record.name(), has_descendants),
         });
-        if let Some(section) = record.critical_section.as_ref().filter(|it| it.granted) {
+        if let Some(section) = record.steps().critical_section().filter(|it| it.granted) {
             warnings.push(format!(
                 "the cancellation releases the locks of {}, so others can see unfinished work before a handler locks them again",
                 excerpt(&section.set.join(", "))

@@ -43,8 +43,8 @@ impl HubView {
         if rules.handlers().next().is_none() {
             return Ok(None);
         }
-        let record = self.details(id).await?.record;
-        let Some(mut record) = record.filter(|it| it.accepts(Request::Terminate)) else {
+        let record = self.details(id).await?.take_record();
+        let Some(record) = record.filter(|it| it.accepts(Request::Terminate)) else {
             return Ok(None);
         };
         if action == Action::Terminate
@@ -55,10 +55,11 @@ impl HubView {
                         --grace 0s ends this wait";
             return Ok(Some(text.to_owned()));
         }
-        if action == Action::Cancel {
-            record.cancel.get_or_insert_default();
-        }
-        Ok(rules.handler_at_end(&record).map(|rule| announce(rule, id)))
+        let rule = match action {
+            Action::Cancel => rules.handler_after_cancel(&record),
+            _ => rules.handler_at_end(&record),
+        };
+        Ok(rule.map(|rule| announce(rule, id)))
     }
 
     /// Like [`HubView::coming_handler`], for all orchestrations with this name. Warns of a cancel without a handler.

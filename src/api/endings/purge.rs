@@ -156,7 +156,7 @@ impl Api {
         let until = Instant::now() + OWN_TERMINATION_TIMEOUT;
         while Instant::now() < until {
             let query = GetHead { at: InstanceKey::new(hub, id), steps: false };
-            let record = read_partition(self.0.partitions.of(hub, id), query).await?.record;
+            let record = read_partition(self.0.partitions.of(hub, id), query).await?.take_record();
             if !record.is_some_and(|it| it.is_being_terminated()) {
                 break;
             }

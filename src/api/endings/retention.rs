@@ -19,7 +19,7 @@ impl Api {
     ) -> Result<Option<String>, Status> {
         let Some(record) = self.record(hub, instance).await? else { return Ok(None) };
         let rules = self.end_rules(hub);
-        if record.is_due(&rules) || record.handler.as_ref().is_some_and(|it| it.is_due()) {
+        if record.is_due(&rules) || record.handler().is_some_and(|it| it.is_due()) {
             let text = "The compensation is unfinished until its handler has completed, or is waived. Retention keeps this instance until then.";
             return Ok(Some(text.to_owned()));
         }
@@ -28,7 +28,7 @@ impl Api {
                         The filter due:yes lists its handler.";
             return Ok(Some(text.to_owned()));
         }
-        if !record.replaced_runs.is_empty() {
+        if !record.earlier().replaced_runs().is_empty() {
             let text = "Retention keeps this instance as long as the failed or terminated runs that it has replaced. A purge still deletes it.";
             return Ok(Some(text.to_owned()));
         }

@@ -93,7 +93,7 @@ impl Ending {
     pub(crate) fn phase(&self, status: InstanceStatus) -> Phase {
         match Phase::of_status(status.wire()) {
             _ if self.undoing_since.is_some() && self.handler_instance_id.is_some() => {
-                Phase::Undoing
+                Phase::Compensating
             }
             _ if self.undoing_since.is_some() => Phase::Stopping,
             Phase::Active if self.cause.is_some() => Phase::Cancelling,

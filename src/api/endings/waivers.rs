@@ -63,7 +63,7 @@ impl Api {
     /// Returns a sentence if a parent waits for the compensation of `child`.
     async fn continuing_parent(&self, hub: HubId, child: &str) -> Result<Option<String>, Status> {
         let record = self.record(hub, child).await?;
-        let record = record.filter(|it| it.handler.as_ref().is_some_and(|it| it.is_due()));
+        let record = record.filter(|it| it.handler().is_some_and(|it| it.is_due()));
         let Some(parent) = record.and_then(|it| it.parent_ref()) else { return Ok(None) };
         let answer = self.ask_parent(hub, child, &parent).await?;
         let is_waiting =
@@ -98,15 +98,15 @@ impl Api {
         let Some(record) = self.record(hub.id, id).await? else {
             // Version 0.1.1 has deleted handlers without telling their instances. The id of a handler begins with a short id of its instance.
             let handled = id.rsplit_once(":handler:").map_or(id, |(start, _)| start);
-            let known = self.record(hub.id, handled).await?.and_then(|it| it.handler);
+            let known = self.record(hub.id, handled).await?.and_then(|it| it.handler().cloned());
             let known = known.filter(|it| it.instance == id).ok_or_else(|| hub.no_instance(id))?;
-            return Ok((handled.to_owned(), *known));
+            return Ok((handled.to_owned(), known));
         };
-        match (&record.handler_of, record.handler.as_deref()) {
+        match (record.handler_of(), record.handler()) {
             (Some(handled), _) if record.is_handler() => {
-                let InstanceRecord { status, is_waived, .. } = record;
+                let (status, is_waived) = (record.status().into(), record.is_waived());
                 let instance = id.to_owned();
-                Ok((handled.clone(), HandlerRef { instance, status, is_waived, ..Default::default() }))
+                Ok((handled.to_owned(), HandlerRef { instance, status, is_waived, ..Default::default() }))
             }
             (_, Some(known)) => Ok((id.to_owned(), known.clone())),
             _ => Err(ErrorReason::WrongState.error(format!(
@@ -126,7 +126,8 @@ impl Api {
             return Ok(false);
         }
         for _ in 0..NEWS_POLLS {
-            let known = self.record(hub, instance).await?.and_then(|it| it.handler);
+            let record = self.record(hub, instance).await?;
+            let known = record.as_ref().and_then(InstanceRecord::handler);
             if !known.is_some_and(|it| it.instance == handler && it.is_due()) {
                 return Ok(true);
             }
@@ -150,19 +151,21 @@ impl Api {
         undoes_anyway: bool,
     ) -> Result<Option<SkipReason>, Status> {
         let mut line = self.line_of_ancestors(hub, instance).await?;
-        let Some((id, handler)) = line.pop().filter(|(_, it)| it.handler_of.is_some()) else {
+        let Some((id, handler)) = line.pop().filter(|(_, it)| it.handler_of().is_some()) else {
             return Ok(None);
         };
-        let handled = self.record(hub, handler.handler_of.as_deref().unwrap_or_default()).await?;
-        if handler.is_waived || handled.as_ref().is_some_and(|it| it.waived_handlers.contains(&id))
-        {
+        let handled = self.record(hub, handler.handler_of().unwrap_or_default()).await?;
+        if handler.is_waived() || handled.as_ref().is_some_and(|it| it.has_waived(&id)) {
             return Ok(Some(SkipReason::Waived));
         }
         let is_current = match handled {
             // The handler above this orchestration was purged.
             _ if !handler.is_handler() => false,
-            Some(handled) => handled.handler.is_some_and(|it| it.instance == id),
-            None => !handler.is_outdated && (handler.hears_of_waiver || !handler.is_terminal()),
+            Some(handled) => handled.handler().is_some_and(|it| it.instance == id),
+            None => {
+                let hears_of_waiver = handler.handler_role().is_some_and(|it| it.hears_of_waiver());
+                !handler.is_outdated() && (hears_of_waiver || !handler.is_terminal())
+            }
         };
         let is_outdated = !is_current && self.end_rules(hub).is_undoing(&handler);
         Ok((is_outdated && !undoes_anyway).then_some(SkipReason::OutdatedHandler))
@@ -175,9 +178,7 @@ impl Api {
         instance: &str,
     ) -> Result<Option<String>, Status> {
         let mut ancestors = self.line_of_ancestors(hub, instance).await?.into_iter().skip(1);
-        Ok(ancestors
-            .find(|(_, it)| it.handler.as_ref().is_some_and(|it| it.is_due()))
-            .map(|(id, _)| id))
+        Ok(ancestors.find(|(_, it)| it.handler().is_some_and(|it| it.is_due())).map(|(id, _)| id))
     }
 
     /// Returns an orchestration and then its ancestors, as far as they exist.
@@ -191,7 +192,7 @@ impl Api {
         while let Some(id) = next.filter(|id| line.iter().all(|(known, _)| known != id))
             && let Some(record) = self.record(hub, &id).await?
             // A later start can have taken the id of the parent.
-            && line.last().is_none_or(|(_, child)| record.created <= child.created)
+            && line.last().is_none_or(|(_, child)| record.created() <= child.created())
         {
             next = record.parent_instance().map(str::to_owned);
             line.push((id, record));
@@ -205,7 +206,7 @@ impl Api {
         instance: &str,
     ) -> Result<Option<InstanceRecord>, Status> {
         let query = GetHead { at: InstanceKey::new(hub, instance), steps: false };
-        Ok(read_partition(self.0.partitions.of(hub, instance), query).await?.record)
+        Ok(read_partition(self.0.partitions.of(hub, instance), query).await?.take_record())
     }
 
     /// The rules in this node's copy of the metadata.

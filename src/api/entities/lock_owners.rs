@@ -29,8 +29,8 @@ impl Api {
         }
         let read = |owner: String| async move {
             let query = GetHead { at: InstanceKey::new(hub, &*owner), steps: false };
-            let head = read_partition(self.0.partitions.of(hub, &owner), query).await.ok()?;
-            head.record.is_none_or(|record| record.is_terminal()).then_some(owner)
+            let mut head = read_partition(self.0.partitions.of(hub, &owner), query).await.ok()?;
+            head.take_record().is_none_or(|record| record.is_terminal()).then_some(owner)
         };
         let reads = stream::iter(owners).map(read).buffer_unordered(READS_AT_ONCE);
         let reads = reads.take_until(tokio::time::sleep(READ_TIMEOUT));

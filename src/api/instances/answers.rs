@@ -100,7 +100,8 @@ impl HubView {
             let instance = self.instance(id).await?;
             let Some(run) = run else { return Ok(Some(instance)) };
             let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
-            match read_partition(self.api.0.partitions.of(self.id, id), query).await?.record {
+            match read_partition(self.api.0.partitions.of(self.id, id), query).await?.take_record()
+            {
                 Some(record) if run.is_current(&record) => Ok(Some(instance)),
                 _ => self.result(id, Some(run), time).await,
             }

@@ -44,9 +44,10 @@ impl Api {
                 if !tried.contains(&at) {
                     tried.extend(dispatch.end_backoff_of_turn(&at).then_some(at));
                 } else if dispatch.is_turn_in_backoff(&at)
-                    && let Some(hold) = self.local_record(&at).and_then(|it| it.hold)
+                    && let Some(record) = self.local_record(&at)
+                    && let Some(hold) = record.hold()
                 {
-                    return error(&at.instance, &hold);
+                    return error(&at.instance, hold);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -65,7 +66,7 @@ impl Api {
     fn line_from(&self, at: &InstanceKey) -> impl Iterator<Item = String> {
         let above = |id: &String| {
             let record = self.local_record(&InstanceKey::new(at.hub, id))?;
-            record.parent_instance().map(str::to_owned).or(record.handler_of)
+            record.parent_instance().or_else(|| record.handler_of()).map(str::to_owned)
         };
         std::iter::successors(Some(at.instance.clone()), above).take(ANCESTORS_MAX)
     }

@@ -93,20 +93,22 @@ impl Api {
     ) -> Result<HistoryReader, Status> {
         let at = InstanceKey::new(hub, request.instance_id.as_str());
         let partition = self.0.partitions.of(hub, &at.instance).clone();
-        let head =
-            read_partition(&partition, GetHead { at: at.clone(), steps: false }).await?.record;
+        let head = read_partition(&partition, GetHead { at: at.clone(), steps: false })
+            .await?
+            .take_record();
         let execution_id =
             request.execution_id.as_ref().map(Text::as_str).filter(|id| !id.is_empty());
-        let mut earlier = head.iter().flat_map(|head| head.replaced_executions());
+        let mut earlier = head.iter().flat_map(|head| head.earlier().all());
         let earlier = match earlier.rfind(|it| Some(&*it.execution_id) == execution_id) {
             Some(it) if !request.for_work_item_processing => {
                 Some((it.generation, it.history_events))
             }
             _ => None,
         };
-        let head = head.filter(|head| execution_id.is_none_or(|id| id == head.execution_id));
+        let head = head.filter(|head| execution_id.is_none_or(|id| id == head.execution_id()));
         let head = head.unwrap_or_default();
-        let (generation, mut end) = earlier.unwrap_or((head.generation, head.history_events));
+        let (generation, mut end) =
+            earlier.unwrap_or_else(|| (head.generation(), head.history().events()));
         let mut hidden = Vec::new();
         if request.for_work_item_processing {
             // A worker receives only the events that existed when its work item was created, and no later events
@@ -115,7 +117,7 @@ impl Api {
                 self.0.dispatch.leaders().turn_history_length(hub, &at.instance).await;
             let turn_events = turn_events.map_err(status::from_completion_error)?;
             end = end.min(turn_events.unwrap_or(end));
-            hidden = head.hidden;
+            hidden = head.history().hidden().to_vec();
         }
         Ok(HistoryReader {
             api: self.clone(),

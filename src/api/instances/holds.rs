@@ -118,7 +118,7 @@ impl Api {
         record: &InstanceRecord,
         payloads: bool,
     ) -> Option<WaitingReason> {
-        let hold = record.hold.as_ref()?;
+        let hold = record.hold()?;
         let (time, error_type) = (for_time(hold.since), &hold.failure.error_type);
         let message = if payloads { &hold.failure.error_message } else { "(hidden)" };
         let cause = match hold.is_bug {
@@ -135,7 +135,7 @@ impl Api {
             kind: WaitingFor::Rollback.into(),
             text: format!("{cause}{parent} {error_type}: {message}"),
             since: Some(timestamp(hold.since)),
-            name: record.name.clone(),
+            name: record.name().to_owned(),
             ..Default::default()
         })
     }

@@ -25,7 +25,10 @@ enum Mark {
 
 impl Mark {
     fn of(record: &InstanceRecord) -> Mark {
-        record.start_id.clone().map_or(Mark::Created(record.created), Mark::StartId)
+        record
+            .start_id()
+            .map(str::to_owned)
+            .map_or_else(|| Mark::Created(record.created()), Mark::StartId)
     }
 }
 
@@ -36,7 +39,7 @@ impl StartedRun {
     }
 
     pub(crate) fn of(record: &InstanceRecord) -> StartedRun {
-        StartedRun { mark: Mark::of(record), execution_id: record.execution_id.clone() }
+        StartedRun { mark: Mark::of(record), execution_id: record.execution_id().to_owned() }
     }
 
     pub(crate) fn is_current(&self, record: &InstanceRecord) -> bool {
@@ -46,10 +49,10 @@ impl StartedRun {
     /// Returns the generation that has, or will have, the result of this run. `None` if the result is lost.
     pub(crate) fn generation_in(&self, record: &InstanceRecord) -> Option<u64> {
         if self.is_current(record) {
-            return Some(record.generation);
+            return Some(record.generation());
         }
         // An event can start the next run in the command that completes this one.
-        let own = record.earlier.iter().rfind(|it| self.includes(it))?;
+        let own = record.earlier().predecessors().iter().rfind(|it| self.includes(it))?;
         (own.status() == OrchestrationStatus::Completed).then_some(own.generation)
     }
 

@@ -178,18 +178,18 @@ async fn find_run(
     key: Option<RequestKey>,
 ) -> Result<Option<StartedRun>, Status> {
     let (at, partition) = (InstanceKey::new(hub.id, id), hub.api.0.partitions.of(hub.id, id));
-    let head = read_partition(partition, GetHead { at: at.clone(), steps: false }).await?;
-    let Some(record) = head.record else { return Ok(None) };
+    let mut head = read_partition(partition, GetHead { at: at.clone(), steps: false }).await?;
+    let Some(record) = head.take_record() else { return Ok(None) };
     // A start stores its key in its own command. So a younger instance comes from another start, even with equal content.
     for id in key.into_iter().flat_map(|key| [key.id, key.other_id]).filter(|id| !id.is_empty()) {
         let stored = read_partition(partition, GetRequestKey { at: at.clone(), id }).await?.record;
         if let Some(KeyRecord { expires: Some(expires), lifetime, .. }) = stored
-            && expires < record.created.saturating_add(lifetime)
+            && expires < record.created().saturating_add(lifetime)
         {
             return Ok(None);
         }
     }
-    let is_equal = record.start_hash == content || has_content(hub, id, content).await?;
+    let is_equal = record.start_hash() == content || has_content(hub, id, content).await?;
     Ok(is_equal.then(|| StartedRun::of(&record)))
 }
 

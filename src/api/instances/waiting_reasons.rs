@@ -134,8 +134,8 @@ impl Api {
         }
         let partition = self.0.partitions.of(hub, instance);
         let query = GetHead { at: InstanceKey::new(hub, instance), steps: true };
-        let head = read_partition(partition, query).await?;
-        let Some(record) = head.record.filter(|record| !record.is_terminal()) else {
+        let mut head = read_partition(partition, query).await?;
+        let Some(record) = head.take_record().filter(|record| !record.is_terminal()) else {
             return Ok(None);
         };
         let mut steps = head.steps.unwrap_or_default();
@@ -151,22 +151,22 @@ impl Api {
                 .for_each(|it| it.failure.error_message = "(hidden)".to_owned());
         }
         // A cancel, a start time, a suspension and a hold stop the whole orchestration, so each is the only reason.
-        if let Some(cancel) = &record.cancel {
+        if let Some(cancel) = record.cancel() {
             let mut reason = cancel_reason(&record, cancel, &steps);
-            if let (Some(handler), Some(depth)) = (&record.handler, children.checked_sub(1))
+            if let (Some(handler), Some(depth)) = (record.handler(), children.checked_sub(1))
                 && let Some((_, inner)) =
                     Box::pin(self.explain(hub, &handler.instance, depth, payloads, workers)).await?
                 && let Some(inner) = inner.first()
             {
                 reason.text += &format!(" The handler: {}", inner.text);
             }
-            return Ok(Some((record.name, vec![reason])));
+            return Ok(Some((record.name().to_owned(), vec![reason])));
         }
         let hold = Box::pin(self.hold_reason(hub, instance, &record, payloads)).await;
         let standstills: Vec<_> =
             standstill_reason(&record, &steps).into_iter().chain(hold).collect();
         if !standstills.is_empty() {
-            return Ok(Some((record.name, standstills)));
+            return Ok(Some((record.name().to_owned(), standstills)));
         }
 
         // These may need a person, so they come first.
@@ -177,7 +177,7 @@ impl Api {
         let activities = &steps.activities[..steps.activities.len().min(REASONS_MAX)];
         let states = if steps.turn_since.is_some() || !activities.is_empty() {
             let items = activities.iter().map(|activity| ActivityItem {
-                generation: record.generation,
+                generation: record.generation(),
                 number: activity.number,
             });
             self.item_states(hub, instance, items.collect(), workers).await
@@ -185,10 +185,10 @@ impl Api {
             WorkStates::default()
         };
         if let Some(since) = steps.turn_since {
-            let what = format!("the next turn of orchestrator {}", record.name);
-            reasons.push(states.reason(0, &what, &record.name, since));
+            let what = format!("the next turn of orchestrator {}", record.name());
+            reasons.push(states.reason(0, &what, record.name(), since));
         }
-        if let Some(section) = record.critical_section.as_ref().filter(|it| !it.granted) {
+        if let Some(section) = record.steps().critical_section().filter(|it| !it.granted) {
             reasons.push(self.lock_reason(hub, instance, &section.set).await?);
         }
         for (index, activity) in activities.iter().enumerate() {
@@ -222,7 +222,7 @@ impl Api {
         let may_need_event = reasons.is_empty();
         reasons.extend(timer_reason(&steps, may_need_event));
         if reasons.is_empty() {
-            reasons.push(event_reason(record.pending));
+            reasons.push(event_reason(record.steps().pending()));
         }
         let event = steps.event_without_step;
         if may_need_event && !event.is_empty() {
@@ -230,8 +230,8 @@ impl Api {
                 &format!(" The last event was {event}, and no step has followed it.");
         }
         reasons.truncate(REASONS_MAX);
-        reasons[0].text += &backlog_text(record.backlog_events());
-        Ok(Some((record.name, reasons)))
+        reasons[0].text += &backlog_text(record.events().in_backlog());
+        Ok(Some((record.name().to_owned(), reasons)))
     }
 
     /// Says which worker executes the first operation of an entity, or why none does. `None` if no operation can run.
@@ -280,9 +280,11 @@ impl Api {
         at: &InstanceKey,
     ) -> Result<Vec<(i32, ActivityState)>, Status> {
         let partition = self.0.partitions.of(at.hub, &at.instance);
-        let head = read_partition(partition, GetHead { at: at.clone(), steps: true }).await?;
-        let (generation, activities) =
-            (head.record.unwrap_or_default().generation, head.steps.unwrap_or_default().activities);
+        let mut head = read_partition(partition, GetHead { at: at.clone(), steps: true }).await?;
+        let (generation, activities) = (
+            head.take_record().unwrap_or_default().generation(),
+            head.steps.unwrap_or_default().activities,
+        );
         let items = activities
             .iter()
             .map(|activity| ActivityItem { generation, number: activity.number })
@@ -529,7 +531,7 @@ fn cancel_reason(
         since: Some(timestamp(cancel.since)),
         ..Default::default()
     };
-    let undone = record.undoing.as_ref().map(|it| {
+    let undone = record.postponed_end().map(|it| {
         let cause = match &it.end.failure_details {
             Some(failure) => format!("failure with {}", short_error_type(&failure.error_type)),
             None if it.is_cancelled => "cancellation".to_owned(),
@@ -540,7 +542,7 @@ fn cancel_reason(
         };
         format!("The instance is being undone after its {cause}.")
     });
-    if let (Some(undone), Some(handler)) = (&undone, &record.handler) {
+    if let (Some(undone), Some(handler)) = (&undone, record.handler()) {
         reason.instance_id.clone_from(&handler.instance);
         reason.text = format!(
             "{undone} It ends when its handler {} ends, or is terminated.",
@@ -679,7 +681,7 @@ pub(crate) fn time_in_text(time: &prost_types::Timestamp) -> String {
 
 /// Says why an orchestration makes no progress, whatever its steps do.
 fn standstill_reason(record: &InstanceRecord, steps: &OpenSteps) -> Option<WaitingReason> {
-    if let (Some(_), Some(start)) = (record.start_timer, record.scheduled_start) {
+    if let Some(start) = record.scheduled_start().filter(|_| record.awaits_start_time()) {
         return Some(WaitingReason {
             kind: WaitingFor::StartTime.into(),
             text: format!("Starts {}.", at_time(&start)),
@@ -691,8 +693,9 @@ fn standstill_reason(record: &InstanceRecord, steps: &OpenSteps) -> Option<Waiti
     if let Some(since) = steps.suspended_since
         && !record.is_terminating()
     {
-        let mut reason = suspension_reason(since, &steps.suspension_reason, record.raised_events);
-        if !steps.retries.is_empty() && record.unanswered_timer.is_none() {
+        let mut reason =
+            suspension_reason(since, &steps.suspension_reason, record.events().unprocessed());
+        if !steps.retries.is_empty() && record.retries().unanswered_timer().is_none() {
             reason.text += " The server's retries go on, so a failed activity can still succeed.";
         }
         return Some(reason);

@@ -188,8 +188,8 @@ impl Api {
     ) -> Result<Option<AwaitedState>, Error> {
         let head = || reader.read_inline(GetHead { at: query.at.clone(), steps: false });
         let reserve = async || self.reserve_response(reservation).await.or(Err(Error::Stopping));
-        let record = head().await?.record;
-        let generation = record.as_ref().map_or(0, |it| it.generation);
+        let record = head().await?.take_record();
+        let generation = record.as_ref().map_or(0, |it| it.generation());
         let first_generation = *seen.first_generation.get_or_insert(generation);
         let Some(record) = record else {
             return match seen.has_existed {
@@ -223,14 +223,14 @@ impl Api {
         }
         let reserved = reserve().await?;
         let state = reader.read_inline(query.clone()).await?;
-        if is_of_other_run(&state, &record.execution_id) {
+        if is_of_other_run(&state, record.execution_id()) {
             return Ok(None);
         }
         // The orchestration may have restarted or continued as new while this call was waiting for memory.
         let is_met = match &state.state {
             Some(state) => condition.is_met_by(state.orchestration_status()),
             None if state.too_large.is_some() => {
-                head().await?.record.is_some_and(|it| condition.is_met_by(it.status()))
+                head().await?.take_record().is_some_and(|it| condition.is_met_by(it.status()))
             }
             None => true,
         };
@@ -285,7 +285,7 @@ pub(crate) async fn read_tag(
         ChangeTag::of_entity(reader.read_inline(GetEntity { at, state: payloads }).await?.entity)
     } else {
         ChangeTag::of_record(
-            reader.read_inline(GetHead { at, steps: false }).await?.record,
+            reader.read_inline(GetHead { at, steps: false }).await?.take_record(),
             payloads,
         )
     })

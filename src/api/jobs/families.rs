@@ -85,12 +85,15 @@ impl Api {
     /// `status:failed` finds an order and its handler. The order decides for both, because it may continue instead.
     async fn is_handler_of_match(&self, id: &str, request: &FamilyRequest) -> Result<bool, Status> {
         let handler = self.record(request.hub, id).await?.filter(|it| it.is_handler());
-        let Some(handled) = handler.and_then(|it| it.handler_of) else { return Ok(false) };
-        let partition = self.0.partitions.of(request.hub, &handled);
+        let Some(handled) = handler.as_ref().and_then(|it| it.handler_of()) else {
+            return Ok(false);
+        };
+        let partition = self.0.partitions.of(request.hub, handled);
         let at = InstanceKey::new(request.hub, handled);
         let query = GetDiagnosis { at, filter: request.filter.clone(), ..Default::default() };
-        let found = read_partition(partition, query).await?;
-        let current = found.record.and_then(|it| it.handler);
+        let mut found = read_partition(partition, query).await?;
+        let record = found.take_record();
+        let current = record.as_ref().and_then(|it| it.handler());
         Ok(found.is_match && current.is_some_and(|it| it.instance == id && it.is_due()))
     }
 

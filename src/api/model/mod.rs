@@ -154,15 +154,15 @@ impl Api {
                 let record = read::head(&EngineView(rows), &InstanceKey::new(hub, &node.instance))
                     .unwrap_or_default();
                 states.push((
-                    record.generation,
-                    record.history_events,
-                    record.status,
-                    record.raised_events,
-                    (record.phase() as u8, record.handler.as_ref().map(|it| it.status)),
-                    (record.is_held(), record.interventions.last().map(|it| it.time)),
+                    record.generation(),
+                    record.history().events(),
+                    record.status(),
+                    record.events().unprocessed(),
+                    (record.phase() as u8, record.handler().map(|it| it.status)),
+                    (record.is_held(), record.interventions().made().last().map(|it| it.time)),
                 ));
-                if record.pending > 0 {
-                    let newest = record.next_number.saturating_sub(VERSIONED_INSTANCES as u64);
+                if record.steps().pending() > 0 {
+                    let newest = record.next_number().saturating_sub(VERSIONED_INSTANCES as u64);
                     unread.extend(
                         read::tree_node(&EngineView(rows), hub, &node, newest, None)
                             .into_iter()

@@ -120,7 +120,7 @@ impl Api {
         handled: &str,
     ) -> Result<Preview, Status> {
         let mut preview = Preview::default();
-        let handler = self.record(hub, handled).await?.and_then(|it| it.handler);
+        let handler = self.record(hub, handled).await?.and_then(|it| it.handler().cloned());
         preview.refusal = handler.filter(|it| it.instance == id && it.is_waived).map(|it| {
             PreviewRefusal { instance: it.instance, reason: SkipReason::Waived, steps: Vec::new() }
         });

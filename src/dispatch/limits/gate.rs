@@ -38,12 +38,14 @@ impl LimitedWork {
         let (name, tags) = match *item {
             WorkKey::Turn { .. } => {
                 // An orchestration needs its permit for the first turn, and for the first turn after a repair.
-                let record = read::head(view, &at).filter(|it| !it.has_run || it.rewinding)?;
-                ancestors = record.ancestors;
-                (record.name, record.tags)
+                let record = read::head(view, &at)
+                    .filter(|it| !it.has_run() || it.repair().is_rewinding())?;
+                ancestors = record.ancestors().cloned();
+                (record.name().to_owned(), record.tags().clone())
             }
             WorkKey::Activity { generation, number, .. } => {
-                let mut tags = read::head(view, &at).unwrap_or_default().tags;
+                let mut tags =
+                    read::head(view, &at).map(|it| it.tags().clone()).unwrap_or_default();
                 let task = read::task(view, &ActionKey { at, generation, number })?;
                 tags.extend(task.tags);
                 (task.name, tags)
@@ -78,7 +80,7 @@ pub(super) fn current_permit_key(view: &dyn View, hub: HubId, item: &WorkKey) ->
     let at = InstanceKey::new(hub, &**item.instance());
     let (generation, number) = match *item {
         WorkKey::Turn { .. } => {
-            (read::head(view, &at).filter(|record| !record.is_terminal())?.created as u64, 0)
+            (read::head(view, &at).filter(|record| !record.is_terminal())?.created() as u64, 0)
         }
         WorkKey::Activity { generation, number, .. } => {
             read::task(view, &ActionKey { at: at.clone(), generation, number })?;

@@ -347,7 +347,9 @@ impl PermitKeeper {
             let record = self.partition.read_stale(|rows| read::head(&EngineView(rows), &at));
             // The record does not say which activity an operator has sent again or has answered.
             record.is_none_or(|it| {
-                it.is_terminal() || it.generation != key.generation || !it.interventions.is_empty()
+                it.is_terminal()
+                    || it.generation() != key.generation
+                    || !it.interventions().made().is_empty()
             })
         };
         self.current_key(item).as_ref() == Some(key)

@@ -33,10 +33,10 @@ impl KeptTurn {
     /// suspension, or an operator may have reset the orchestration.
     pub(crate) fn is_last_of(&self, record: &InstanceRecord) -> bool {
         // Each turn is one row of the history, and has a later time than the previous turn.
-        record.generation == self.id.generation
-            && record.last_chunk == self.id.history_events
-            && record.clock == self.id.clock
-            && !record.rewinding
+        record.generation() == self.id.generation
+            && record.history().last_chunk() == self.id.history_events
+            && record.clock() == self.id.clock
+            && !record.repair().is_rewinding()
     }
 }
 

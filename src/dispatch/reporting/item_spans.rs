@@ -61,10 +61,10 @@ impl ItemSpans {
                 let at = InstanceKey::new(hub, &**to.key.instance());
                 let partition = self.partitions.of(hub, &at.instance);
                 head = partition.read_stale(|rows| read::head(&EngineView(rows), &at))?;
-                info.name = &head.name;
-                info.version = head.version.as_ref().map(Text::as_str);
+                info.name = head.name();
+                info.version = head.version().map(Text::as_str);
                 info.execution = request.execution_id.as_ref().map(Text::as_str);
-                info.context = head.parent_trace.as_ref();
+                info.context = head.parent_trace();
             }
             Request::EntityRequestV2(_) => {
                 info.kind = "entity";

@@ -124,7 +124,7 @@ async fn a_forced_termination_of_another_generation_has_no_effect() {
     let (node, dispatch, _leading) = start_dispatch().await;
     start(&dispatch).await;
     let head = || read_rows(&dispatch, |view| read::head(view, &InstanceKey::new(1, "a")));
-    let current = head().expect("the instance exists").generation;
+    let current = head().expect("the instance exists").generation();
     for generation in [current + 1, current] {
         let force = ForceTerminate {
             hub: 1,

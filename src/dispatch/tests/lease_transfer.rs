@@ -438,7 +438,7 @@ async fn old_leases_are_invalid_in_a_new_term() {
     let head = dispatch.partitions.all()[0].read_stale(|rows| {
         read::head(&EngineView(rows), &InstanceKey::new(1, "a")).expect("is there")
     });
-    assert!(head.history_events > 0, "the turn is committed");
+    assert!(head.history().events() > 0, "the turn is committed");
     dispatch.leader_client.complete_turn(1, response(&again), ()).await.expect("is OK");
     assert_eq!(turns(&dispatch), (0, 0), "the new lease has ended too");
     node.stop().await;

@@ -237,7 +237,7 @@ async fn an_old_leader_cannot_commit_a_completion() {
         let partition = &at.dispatch.partitions.all()[0];
         let head =
             partition.read_stale(|rows| read::head(&EngineView(rows), &InstanceKey::new(1, "a")));
-        head.expect("is there").history_events
+        head.expect("is there").history().events()
     };
     assert_eq!(events(&other), 0, "the completion was not committed");
     other.dispatch.leader_client.complete_turn(1, response(&token), ()).await.expect("R3.48");

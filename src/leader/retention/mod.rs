@@ -310,7 +310,7 @@ impl RetentionTask {
         if handler != instance
             && reader::read(partition, GetHead { at: at.clone(), steps: false })
                 .await?
-                .record
+                .take_record()
                 .is_none()
         {
             let command = Command::Waive(Waive { at, handled: instance.to_owned() });

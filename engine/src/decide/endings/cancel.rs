@@ -22,7 +22,7 @@ use crate::state::message::TerminateMessage;
 use crate::state::tables::TASKS;
 use crate::state::{
     ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Phase,
-    Receipt, Request, TaskRecord, TerminationCascade, Verdict,
+    Receipt, Request, TaskRecord, TerminationCascade, Undoing, Verdict,
 };
 use crate::{Effect, Event, View, read};
 
@@ -62,7 +62,7 @@ pub(crate) fn withdraw_activities(
 ) -> CommandResult {
     let WithdrawActivities { at, generation, activities } = command;
     let mut record = read::active(plan.view, &at, generation).ok_or(Rejection::TaskNotOpen)?;
-    let cancel = record.cancel.as_mut().ok_or(Rejection::TaskNotOpen)?;
+    let cancel = record.open_cancel().ok_or(Rejection::TaskNotOpen)?;
     for number in activities {
         let item = ActionKey { at: at.clone(), generation, number };
         if let Some(task) = read::task(plan.view, &item) {
@@ -93,29 +93,30 @@ impl Plan<'_> {
         mut record: InstanceRecord,
         request: CancelRequest,
     ) {
-        let ends_earlier =
-            record.cancel.as_ref().is_some_and(|it| it.request.until <= request.until);
+        let ends_earlier = record.cancel().is_some_and(|it| it.request.until <= request.until);
         if !record.accepts(Request::Cancel) || ends_earlier {
             return;
         }
         if record.phase() == Phase::Active {
             self.drop_unawaited(at, &mut record);
-            self.stop_activities(at, record.generation);
+            self.stop_activities(at, record.generation());
         }
-        self.await_steps(at, record, request);
+        self.await_steps(at, record, request, None);
     }
 
-    /// Cancels the descendants, and writes the record with all that it waits for.
+    /// Cancels the descendants, and writes the record with all that it waits for. `end` is set after a failure or a
+    /// termination, whose last turn is already in the history.
     pub(crate) fn await_steps(
         &mut self,
         at: &InstanceKey,
         mut record: InstanceRecord,
         request: CancelRequest,
+        end: Option<Undoing>,
     ) {
-        let mut receipt = (record.cancel.is_none() && !self.predates(Feature::AllDescendants))
+        let mut receipt = (record.cancel().is_none() && !self.predates(Feature::AllDescendants))
             .then(|| Receipt {
                 instance: at.instance.clone(),
-                generation: record.generation,
+                generation: record.generation(),
                 ..Default::default()
             });
         let mut children = self.attach_deferred_children(at, &mut record);
@@ -123,31 +124,36 @@ impl Plan<'_> {
         let count = |is_open: fn(&ChildRecord) -> bool| {
             children.iter().filter(|(_, it)| is_open(it)).count() as u32
         };
-        let cancel = match record.cancel.take() {
-            Some(earlier) => CancelRecord {
-                request: CancelRequest { until: request.until, ..earlier.request },
-                ..*earlier
-            },
-            None => CancelRecord {
-                request,
-                since: self.stamp.now,
-                open_children: count(|child| !child.has_result),
-                open_handlers: count(ChildRecord::has_running_handler),
-                open_calls: count_open_calls(self.view, at, &record),
-                ..Default::default()
-            },
+        let mut request = match record.open_cancel() {
+            Some(earlier) => {
+                earlier.request.until = request.until;
+                earlier.request.clone()
+            }
+            None => {
+                let cancel = CancelRecord {
+                    request: request.clone(),
+                    since: self.stamp.now,
+                    open_children: count(|child| !child.has_result),
+                    open_handlers: count(ChildRecord::has_running_handler),
+                    open_calls: count_open_calls(self.view, at, &record),
+                    ..Default::default()
+                };
+                match end {
+                    Some(end) => record.begin_stopping(cancel, end),
+                    None => record.begin_cancelling(cancel),
+                }
+                request
+            }
         };
-        let mut request = cancel.request.clone();
-        record.cancel = Some(Box::new(cancel));
         if request.undone_with.is_empty() && self.needs_undoing(at, &record) {
             request.undone_with.clone_from(&at.instance);
         }
         let cascade = TerminationCascade { output: None, cancel: Some(request) };
         self.terminate_children(at, &record, &children, &cascade, &mut receipt);
-        if let (Some(cancel), Some(receipt)) = (&mut record.cancel, receipt) {
+        if let (Some(cancel), Some(receipt)) = (record.open_cancel(), receipt) {
             cancel.open_receipts = receipt.share;
         }
-        self.write_with_new_end(at, InstanceRecord { hold: None, repair_turn: None, ..record });
+        self.write_with_new_end(at, record);
     }
 
     /// Returns all children. Those that wait for the first turn after a repair now report to this generation, without a rewind.
@@ -156,8 +162,8 @@ impl Plan<'_> {
         at: &InstanceKey,
         record: &mut InstanceRecord,
     ) -> Vec<(ActionKey, ChildRecord)> {
-        record.has_deferred_children = false;
-        let mut children = read::children(self.view, at, record.generation);
+        record.repair_mut().take_deferred_children();
+        let mut children = read::children(self.view, at, record.generation());
         for (item, child) in &mut children {
             if let Some(message) = &mut child.deferred {
                 message.need = Some(ChildNeed::AnyResult.into());
@@ -193,7 +199,7 @@ impl Plan<'_> {
 
     /// Handles a cancel whose [`InstanceRecord::end_due`] has passed.
     pub(crate) fn end_grace(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
-        let Some(cancel) = &mut record.cancel else { return };
+        let Some(cancel) = record.open_cancel() else { return };
         if cancel.children_until.replace(self.clock.saturating_add(WAIT_FOR_CHILDREN)).is_some() {
             cancel.unreported += u32::from(std::mem::take(&mut cancel.open_receipts) != 0);
             cancel.has_no_time_limit = self.has_undoing_rule(at);
@@ -210,11 +216,11 @@ impl Plan<'_> {
     /// the refund would come before the running charge.
     pub(crate) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
         // A job that finds the order by its id also finds its children, whose steps the same undoing awaits.
-        let awaits_ancestor = !record.undone_with.is_empty()
+        let awaits_ancestor = !record.undone_with().is_empty()
             && record.requested_cancel().is_some_and(|it| it.request.follows_failure);
         let is_repeated =
             (record.is_being_terminated() || awaits_ancestor) && !self.predates(Feature::Waivers);
-        match record.cancel.as_mut().filter(|it| it.has_no_time_limit) {
+        match record.open_cancel().filter(|it| it.has_no_time_limit) {
             Some(cancel) => {
                 cancel.open_children = 0;
                 self.write(at, record);
@@ -241,7 +247,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
     let Some(mut record) = read::head(plan.view, &at).filter(InstanceRecord::is_cancelling) else {
         return;
     };
-    let Some(cancel) = &record.cancel else { return };
+    let Some(cancel) = record.cancel() else { return };
     if record.awaits_handler() {
         if !record.has_running_handler() {
             plan.advance_undoing(at, record);
@@ -250,7 +256,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
     }
     let has_grace = cancel.children_until.is_none();
     if has_grace
-        && (cancel.open_calls > 0 || !TASKS.with((&at, record.generation)).is_empty(plan.view))
+        && (cancel.open_calls > 0 || !TASKS.with((&at, record.generation())).is_empty(plan.view))
     {
         return;
     }
@@ -259,7 +265,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
         || (has_grace && cancel.open_handlers > 0)
     {
         // The undoing of a descendant may need the same entities.
-        if record.critical_section.is_some() && plan.has_undoing_rule(&at) {
+        if record.steps().critical_section().is_some() && plan.has_undoing_rule(&at) {
             plan.release_locks(&at, &mut record);
             plan.write(&at, record);
         }
@@ -281,7 +287,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
 
 /// An entity call has no row in the partition of its caller, so only the events show it.
 fn count_open_calls(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> u32 {
-    let history = read::events(view, at, record.generation, record.history_events);
+    let history = read::events(view, at, record.generation(), record.history().events());
     let calls = history
         .iter()
         .filter(|it| matches!(event_type(it), Some(EventType::EntityOperationCalled(_))))

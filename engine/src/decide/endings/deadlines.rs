@@ -24,9 +24,9 @@ impl Plan<'_> {
     }
 
     /// Writes a record whose [`InstanceRecord::end_due`] has changed, although its status may be the same.
-    pub(crate) fn write_with_new_end(&mut self, at: &InstanceKey, record: InstanceRecord) {
-        // `write_record` keeps the index rows while `indexed_status` equals the status. The due end has such a row.
-        self.write(at, InstanceRecord { indexed_status: None, ..record });
+    pub(crate) fn write_with_new_end(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
+        record.invalidate_index();
+        self.write(at, record);
     }
 
     /// Lets the deadlines and idle times of restored task hubs begin.
@@ -48,7 +48,7 @@ impl Plan<'_> {
             {
                 let at = InstanceKey::new(hub, cursor.instance);
                 let Some(record) = read::head(plan.view, &at) else { continue };
-                bytes += record.history_bytes;
+                bytes += record.history().bytes();
                 plan.handle_due_end(&at, record);
                 if bytes >= HISTORY_BYTES {
                     break;
@@ -57,13 +57,14 @@ impl Plan<'_> {
         });
     }
 
-    fn handle_due_end(&mut self, at: &InstanceKey, record: InstanceRecord) {
+    fn handle_due_end(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
         if record.is_cancelling() {
             self.end_grace(at, record);
         } else if !self.cancel_if_overdue(at, &record) {
             let deadline =
                 read::current_deadline(self.view, at.hub, &record).filter(|it| it.due > self.clock);
-            self.write_with_new_end(at, InstanceRecord { deadline, ..record });
+            record.limit_time(deadline);
+            self.write_with_new_end(at, record);
         }
     }
 

@@ -14,9 +14,7 @@ use crate::state::message::{
     ChildRef, MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage,
 };
 use crate::state::tables::{CHILD_INDEX, INSTANCES};
-use crate::state::{
-    ChildIndex, EarlierChildren, InstanceKey, InstanceRecord, Receipt, TerminationCascade,
-};
+use crate::state::{ChildIndex, InstanceKey, InstanceRecord, Receipt, TerminationCascade};
 use crate::view::{MeteredView, continue_if};
 
 /// Maximum number of records that one command reads.
@@ -34,13 +32,13 @@ pub(crate) fn index_children(plan: &mut Plan<'_>, command: IndexChildren) -> Com
     });
     let mut through = records.get(RECORDS - 1).map(|(at, _)| at.clone());
     let (mut children, metered) = (Vec::new(), MeteredView::new(plan.view));
-    for (at, record) in records {
+    for (at, mut record) in records {
         children.extend(record.parent_instance().map(|parent| (parent.to_owned(), at.clone())));
-        if record.first_generation.is_none()
+        if record.first_generation().is_none()
             && read::has_earlier_generations(&metered, &at, &record)
         {
-            let record = Box::new(InstanceRecord { first_generation: Some(0), ..record });
-            plan.push(Event::InstanceWritten { at: at.clone(), record });
+            record.note_first_generation(Some(0));
+            plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
         if metered.is_exhausted() {
             through = Some(at);
@@ -106,7 +104,7 @@ impl Plan<'_> {
                 output: cascade.output.clone(),
                 cancel: cascade.cancel.clone(),
                 receipt: self.split_receipt(receipt),
-                no_handler: record.starts_no_handler,
+                no_handler: record.starts_no_handler(),
             };
             self.send_to_partition(at.hub, partition, MessageBody::TerminateChildren(message));
         }
@@ -119,28 +117,21 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         of_last_turn: usize,
     ) {
-        if self.predates(Feature::AllDescendants) && record.earlier_children.is_none() {
+        if self.predates(Feature::AllDescendants) && record.earlier_children().is_none() {
             return;
         }
         let mut open = of_last_turn as u32;
-        if record.pending > 0 {
-            let children = read::children(self.view, at, record.generation);
+        if record.steps().pending() > 0 {
+            let children = read::children(self.view, at, record.generation());
             open += children.iter().filter(|(_, it)| !it.has_result).count() as u32;
         }
-        let older = record.earlier_children.filter(|it| it.open > 0);
-        let since = older.map_or(record.generation, |it| it.since);
-        let open = open.saturating_add(older.map_or(0, |it| it.open));
-        record.earlier_children =
-            (open > 0).then_some(EarlierChildren { since, carried: open, open });
+        record.carry_children(open);
     }
 
     /// Counts the result of a child that has outlasted a continue-as-new.
     pub(crate) fn close_earlier_child(&mut self, at: &InstanceKey, link: ChildRef) {
         let Some(mut record) = read::head(self.view, at) else { return };
-        if let Some(children) = &mut record.earlier_children
-            && (children.since..record.generation).contains(&link.generation)
-        {
-            children.open = children.open.saturating_sub(1);
+        if record.close_earlier_child(link.generation) {
             self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
     }

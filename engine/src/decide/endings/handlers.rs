@@ -24,36 +24,41 @@ use crate::{Effect, Event, read};
 const ID_PREFIX_LENGTH: usize = 48;
 
 impl Plan<'_> {
-    /// Starts the handler of an orchestration that ends, unless it has none or has started it. Returns the report for its parent.
+    /// Starts the handler of an orchestration that ends, unless it has none or has started it.
+    ///
+    /// Returns its handler, which the caller must store, and the report for its parent.
     pub(crate) fn start_handler(
         &mut self,
         at: &InstanceKey,
-        record: &mut InstanceRecord,
+        record: &InstanceRecord,
         end: &wire::ExecutionCompletedEvent,
-    ) -> Option<Box<Report>> {
-        let rules = self.rules_for_end(at, record, end.orchestration_status())?;
+    ) -> (Option<HandlerRef>, Option<Box<Report>>) {
+        let mut handler = record.handler().cloned();
+        let Some(rules) = self.rules_for_end(at, record, end.orchestration_status()) else {
+            return (handler, None);
+        };
         let has_completed = end.orchestration_status() == OrchestrationStatus::Completed;
         let needs_handler = !has_completed && !record.awaits_handler();
         let rule = if needs_handler { rules.handler_at_end(record) } else { None };
-        if rule.is_none() && record.parent.is_none() {
-            return None;
+        if rule.is_none() && record.parent().is_none() {
+            return (handler, None);
         }
         let history = self.final_history(at, record);
         let mut report = self.report(&history, record);
         if let Some(HandlerRule { name, undoes }) = rule {
             let mut tags = BTreeMap::from([(HANDLER_TAG.to_owned(), at.instance.clone())]);
-            inherit_tags(&mut tags, &record.tags);
+            inherit_tags(&mut tags, record.tags());
             let request = wire::CreateInstanceRequest {
                 name: name.to_owned(),
-                version: record.version.clone(),
+                version: record.version().cloned(),
                 input: Some(
                     report.clone().into_input(report::summary(&history, record, end)).into(),
                 ),
                 tags,
-                parent_trace_context: record.parent_trace.clone(),
+                parent_trace_context: record.parent_trace().cloned(),
                 ..Default::default()
             };
-            let instance = handler_id(at, record.generation, self.stamp.seed);
+            let instance = handler_id(at, record.generation(), self.stamp.seed);
             let ancestors = undoes
                 .then(|| Box::new(Ancestors { await_undoing: true, ..Ancestors::below(record) }));
             self.send(
@@ -62,12 +67,11 @@ impl Plan<'_> {
                 MessageBody::Start(StartMessage { request, ancestors, ..Default::default() }),
             );
             let status = OrchestrationStatus::Running.into();
-            record.handler =
-                Some(Box::new(HandlerRef { instance, status, undoes, ..Default::default() }));
+            handler = Some(HandlerRef { instance, status, undoes, ..Default::default() });
         }
-        report.handler = record.handler.as_deref().cloned();
+        report.handler.clone_from(&handler);
         report.shrink(None, INPUT_BYTES);
-        Some(Box::new(report))
+        (handler, Some(Box::new(report)))
     }
 
     /// Returns the report of a child that has ended earlier, for its repaired parent.
@@ -78,7 +82,7 @@ impl Plan<'_> {
     ) -> Option<Box<Report>> {
         self.rules_for_end(at, record, record.status())?;
         let mut report = self.report(&History::read(self.view, at, record), record);
-        report.handler = record.handler.as_deref().cloned();
+        report.handler = record.handler().cloned();
         report.shrink(None, INPUT_BYTES);
         Some(Box::new(report))
     }
@@ -99,8 +103,9 @@ impl Plan<'_> {
         record: &InstanceRecord,
         status: OrchestrationStatus,
     ) -> Option<EndRules> {
-        let is_completed_root = status == OrchestrationStatus::Completed && record.parent.is_none();
-        if is_completed_root || record.handler_of.is_some() {
+        let is_completed_root =
+            status == OrchestrationStatus::Completed && record.parent().is_none();
+        if is_completed_root || record.handler_of().is_some() {
             return None;
         }
         // The parent must hear of an unfinished compensation, even if its rule was removed meanwhile.
@@ -113,7 +118,8 @@ impl Plan<'_> {
 
     /// Returns the history with the last turn and the kept events, which have no rows yet.
     fn final_history(&self, at: &InstanceKey, record: &InstanceRecord) -> History {
-        let mut encoded = read::events(self.view, at, record.generation, record.history_events);
+        let mut encoded =
+            read::events(self.view, at, record.generation(), record.history().events());
         let mut kept = Vec::<Bytes>::new();
         if record.awaits_handler() {
             kept.extend(KEPT_EVENTS.with(at).values(self.view).into_iter().map(|Raw(event)| event));
@@ -135,16 +141,16 @@ impl Plan<'_> {
         }
         let stored = encoded.len();
         encoded.extend(kept);
-        History::of(at, encoded, stored, read::children(self.view, at, record.generation))
+        History::of(at, encoded, stored, read::children(self.view, at, record.generation()))
     }
 
     /// Returns [`InstanceRecord::handler_of`] for a new orchestration. The tag also survives the restart of a handler.
     pub(crate) fn handled_instance(
         &self,
         at: &InstanceKey,
-        record: &InstanceRecord,
+        tags: &BTreeMap<String, String>,
     ) -> Option<String> {
-        let instance = record.tags.get(HANDLER_TAG)?;
+        let instance = tags.get(HANDLER_TAG)?;
         if self.predates(Feature::Cancels) && !END_RULES.contains(self.view, at.hub) {
             return None;
         }
@@ -153,9 +159,12 @@ impl Plan<'_> {
 
     /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
     pub(crate) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
-        let is_known = !self.predates(Feature::Undoing) || record.ancestors.is_some();
-        if is_known && record.handler_of.is_some() && !matches!(action, Action::CreateTimer(_)) {
-            record.has_begun_step = true;
+        let is_known = !self.predates(Feature::Undoing) || record.ancestors().is_some();
+        if is_known
+            && !matches!(action, Action::CreateTimer(_))
+            && let Some(role) = record.handler_role_mut()
+        {
+            role.step_begun();
         }
     }
 
@@ -166,14 +175,14 @@ impl Plan<'_> {
         record: &InstanceRecord,
         status: OrchestrationStatus,
     ) {
-        let Some(handled) = &record.handler_of else { return };
-        if record.parent.is_some() {
+        let Some(handled) = record.handler_of() else { return };
+        if record.parent().is_some() {
             return;
         }
         let handler = HandlerRef {
             instance: at.instance.clone(),
             status: status.into(),
-            has_begun_step: record.has_begun_step,
+            has_begun_step: record.has_begun_step(),
             ..Default::default()
         };
         self.send(
@@ -183,7 +192,7 @@ impl Plan<'_> {
         );
         let leaves_undoing_due =
             status == OrchestrationStatus::Terminated && self.is_undoing(at, record);
-        if (status == OrchestrationStatus::Failed || leaves_undoing_due) && !record.is_waived {
+        if (status == OrchestrationStatus::Failed || leaves_undoing_due) && !record.is_waived() {
             self.emit(Effect::HandlerFailed { at: at.clone() });
         }
     }
@@ -205,7 +214,7 @@ pub(crate) fn receive_handler_status(
     if let Some(link) = child {
         return update_child(plan, at, record, link, handler);
     }
-    let Some(known) = record.handler.as_deref().filter(|known| is_news(known, &handler)) else {
+    let Some(known) = record.handler().filter(|known| is_news(known, &handler)) else {
         return;
     };
     handler.undoes = known.undoes;
@@ -216,7 +225,7 @@ pub(crate) fn receive_handler_status(
         let message = HandlerMessage { handler: handler.clone(), child: Some(parent.link) };
         plan.send(at.hub, parent.instance, MessageBody::HandlerChanged(message));
     }
-    record.handler = Some(Box::new(handler));
+    record.update_handler(handler);
     plan.changed_cancels.extend(record.awaits_handler().then(|| at.clone()));
     plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
 }
@@ -229,13 +238,11 @@ fn update_child(
     handler: HandlerRef,
 ) {
     // A repair moves the record of a child to the new generation, but keeps its number.
-    let item = ChildRef { generation: record.generation, ..link }.item(at.clone());
+    let item = ChildRef { generation: record.generation(), ..link }.item(at.clone());
     let Some(mut child) = CHILDREN.get(plan.view, &item) else { return };
     let known = child.report.as_mut().and_then(|report| report.handler.as_mut());
     let Some(known) = known.filter(|known| is_news(known, &handler)) else { return };
-    if record.is_cancelling()
-        && let Some(cancel) = &mut record.cancel
-    {
+    if let Some(cancel) = record.open_cancel() {
         cancel.open_handlers += u32::from(handler.is_running());
         cancel.open_handlers = cancel.open_handlers.saturating_sub(known.is_running().into());
         plan.write(at, record.clone());

@@ -36,7 +36,7 @@ impl Plan<'_> {
 pub(crate) fn receive_receipt(plan: &mut Plan<'_>, at: &InstanceKey, receipt: &Receipt) {
     let Some(mut record) = read::active(plan.view, at, receipt.generation) else { return };
     // The wait can have ended with the grace.
-    let Some(cancel) = record.cancel.as_mut().filter(|it| it.open_receipts != 0) else { return };
+    let Some(cancel) = record.open_cancel().filter(|it| it.open_receipts != 0) else { return };
     cancel.open_receipts ^= receipt.share;
     cancel.unreported += u32::from(receipt.was_kept);
     plan.write(at, record);

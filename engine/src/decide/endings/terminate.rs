@@ -54,9 +54,9 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
         let at = InstanceKey::new(command.hub, instance);
         let record = read::head(plan.view, &at).filter(|record| !record.is_terminal());
         let record =
-            record.filter(|record| command.generation.is_none_or(|it| it == record.generation));
+            record.filter(|record| command.generation.is_none_or(|it| it == record.generation()));
         let Some(record) =
-            record.filter(|record| !at.is_entity() && record.critical_section.is_none())
+            record.filter(|record| !at.is_entity() && record.steps().critical_section().is_none())
         else {
             not_terminated.push(at.instance);
             continue;
@@ -118,22 +118,25 @@ fn terminate_or_cancel(
     if let Some(request) = cancel.as_ref().filter(|it| !it.undone_with.is_empty())
         && record.phase() != Phase::Completed
     {
-        record.undone_with.clone_from(&request.undone_with);
+        record.join_compensation_of(&request.undone_with);
     }
     plan.store_late_stop(&mut record, cancel.as_ref());
     if record.is_terminal() {
         plan.drop_unawaited(at, &mut record);
     } else {
-        record.starts_no_handler |= no_handler;
-        let kept = receipt.take_if(|it| !it.is_for_open_child);
-        record.receipts.extend(kept.map(|it| Receipt { was_kept: true, ..it }));
+        if no_handler {
+            record.skip_handler();
+        }
+        if let Some(receipt) = receipt.take_if(|it| !it.is_for_open_child) {
+            record.keep_receipt(receipt);
+        }
     }
     if record != old {
         plan.write(at, record.clone());
     }
-    if record.is_cancelling() && record.undone_with != old.undone_with {
+    if record.is_cancelling() && record.undone_with() != old.undone_with() {
         // The earlier cancel has reached the descendants without this mark.
-        let children = read::children(plan.view, at, record.generation);
+        let children = read::children(plan.view, at, record.generation());
         let cascade = TerminationCascade { output: None, cancel: cancel.clone() };
         plan.terminate_children(at, &record, &children, &cascade, &mut None);
     }
@@ -141,8 +144,11 @@ fn terminate_or_cancel(
     if record.is_terminal() {
         // The children may still run.
         if recurse && !(plan.predates(Feature::Families) && from.is_none()) {
-            let children = read::children(plan.view, at, record.generation);
-            let record = InstanceRecord { starts_no_handler: no_handler, ..record };
+            let children = read::children(plan.view, at, record.generation());
+            // Only the messages to the children use this mark, because the record is not written again.
+            if no_handler {
+                record.skip_handler();
+            }
             let cascade = TerminationCascade { output, cancel };
             plan.terminate_children(at, &record, &children, &cascade, &mut receipt);
         }
@@ -166,22 +172,21 @@ fn request_termination(
     event: wire::ExecutionTerminatedEvent,
 ) {
     if record.is_held() {
-        record.termination_cascade =
-            event.recurse.then(|| TerminationCascade { output: event.input.clone(), cancel: None });
+        record.cascade_termination(
+            event.recurse.then(|| TerminationCascade { output: event.input.clone(), cancel: None }),
+        );
     }
-    if !record.has_run || record.is_held() {
+    if !record.has_run() || record.is_held() {
         return TurnCommit::terminate_without_worker(plan, at.clone(), record, event);
     }
-    record.terminating = true;
+    record.begin_terminating();
     if !read::retried_tasks(plan.view, at, &record).is_empty() {
-        let next = record.next_number;
+        let next = record.next_number();
         plan.end_retries(at, &mut record, next);
     }
     // The worker must receive the suspension before the termination. Otherwise the worker would process events that
     // have to wait for the resume (R4.70).
-    if let Some(suspension) = record.suspension.as_mut().filter(|suspension| !suspension.recorded) {
-        suspension.recorded = true;
-        let (position, suspended) = (suspension.position(), suspension.event.clone());
+    if let Some((position, suspended)) = record.take_unrecorded_suspension() {
         plan.insert_into_inbox(at, &mut record, position, suspended);
     }
     plan.add_event(at, &mut record, EventType::ExecutionTerminated(event));
@@ -197,7 +202,7 @@ impl Plan<'_> {
             && !self.predates(Feature::LateRequests)
             && record.takes_late_stop(is_cancellation)
         {
-            record.late_stop = Some(LateStop { time: self.stamp.now, is_cancellation });
+            record.stop_late(LateStop { time: self.stamp.now, is_cancellation });
         }
     }
 

@@ -24,7 +24,7 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         ending: &Ending<'_>,
     ) -> Activities {
-        let (view, generation) = (self.view, record.generation);
+        let (view, generation) = (self.view, record.generation());
         let open = || TASKS.with((at, generation)).rows(view);
         // No retry outlives its generation.
         let lasting = || open().into_iter().filter(|(_, task)| task.retry.is_none()).collect();
@@ -35,21 +35,19 @@ impl Plan<'_> {
                     self.drop_unawaited(at, record);
                 }
             }
-            Ending::Result { .. } if record.keeps_activities => self.drop_retried(at, record),
-            Ending::ContinueAsNew if record.keeps_activities => {
+            Ending::Result { .. } if record.keeps_activities() => self.drop_retried(at, record),
+            Ending::ContinueAsNew if record.keeps_activities() => {
                 self.drop_retried(at, record);
                 return self.carry_activities(at, record, lasting());
             }
             Ending::Result { .. } | Ending::ContinueAsNew => {
                 self.drop_activities(at, record, open(), false)
             }
-            Ending::Replacement | Ending::RepeatedChild | Ending::NextRun
-                if has_left_activities(record) =>
-            {
+            Ending::Successor(_) if has_left_activities(record) => {
                 return lasting();
             }
             // A repair sends the open activities again.
-            Ending::Replacement | Ending::RepeatedChild | Ending::NextRun | Ending::Repair => {}
+            Ending::Successor(_) | Ending::Repair => {}
         }
         Vec::new()
     }
@@ -61,7 +59,7 @@ impl Plan<'_> {
 
     /// Deletes the open activities of the current generation.
     fn close_activities(&mut self, at: &InstanceKey, record: &InstanceRecord) {
-        for item in TASKS.with((at, record.generation)).keys(self.view) {
+        for item in TASKS.with((at, record.generation())).keys(self.view) {
             self.push(Event::TaskClosed { item });
         }
     }
@@ -79,7 +77,7 @@ impl Plan<'_> {
         });
         let (mut carried, mut excess) = (Vec::new(), Vec::new());
         for (item, task) in open.into_iter().chain(of_last_turn) {
-            let unawaited = record.unawaited.get_or_insert_default();
+            let unawaited = record.unawaited_mut();
             if InstanceSizes::exceeds(self.limits.pending, u64::from(unawaited.carried) + 1) {
                 excess.push((item, task));
                 continue;
@@ -97,11 +95,8 @@ impl Plan<'_> {
     /// Counts the result of an activity that has outlasted a continue-as-new.
     pub(crate) fn close_carried(&mut self, item: &ActionKey) {
         let Some(mut record) = read::head(self.view, &item.at) else { return };
-        if let Some(unawaited) = &mut record.unawaited
-            && unawaited.carried > 0
-            && unawaited.since <= item.generation
-        {
-            unawaited.carried -= 1;
+        if record.unawaited().is_some_and(|it| it.carried > 0 && it.since <= item.generation) {
+            record.unawaited_mut().carried -= 1;
             self.push(Event::InstanceWritten { at: item.at.clone(), record: Box::new(record) });
         }
     }
@@ -109,7 +104,8 @@ impl Plan<'_> {
     /// Drops the activities that ended generations have left. Returns whether there were any, and the caller must write `record`.
     pub(crate) fn drop_unawaited(&mut self, at: &InstanceKey, record: &mut InstanceRecord) -> bool {
         let mut open = Vec::new();
-        if let Some(unawaited) = record.unawaited.as_mut().filter(|it| it.carried > 0) {
+        if record.unawaited().is_some_and(|it| it.carried > 0) {
+            let unawaited = record.unawaited_mut();
             unawaited.carried = 0;
             open = TASKS.with(at).from((at, unawaited.since)).rows(self.view);
             open.retain(|(_, task)| task.is_carried);
@@ -127,7 +123,7 @@ impl Plan<'_> {
     /// Closes the activities before an undoing. Those of the last turn should have run, so they count as dropped.
     pub(crate) fn give_up_activities(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
         self.close_activities(at, record);
-        let mut of_last_turn = TASKS.with((at, record.generation)).rows(self.view);
+        let mut of_last_turn = TASKS.with((at, record.generation())).rows(self.view);
         of_last_turn.retain(|(_, task)| !task.is_cancelled);
         self.drop_activities(at, record, of_last_turn, false);
     }
@@ -147,11 +143,10 @@ impl Plan<'_> {
         }));
         for (item, task) in activities {
             if !self.predates(Feature::UnawaitedActivities) {
-                let unawaited = record.unawaited.get_or_insert_default();
+                let is_own = item.generation == record.generation();
+                let unawaited = record.unawaited_mut();
                 unawaited.dropped_count += 1;
-                unawaited
-                    .dropped
-                    .extend((item.generation == record.generation).then_some(task.task_id));
+                unawaited.dropped.extend(is_own.then_some(task.task_id));
             }
             self.push(Event::TaskClosed { item });
         }
@@ -168,5 +163,5 @@ impl Plan<'_> {
 
 /// Whether the orchestration has completed without closing its activities.
 fn has_left_activities(record: &InstanceRecord) -> bool {
-    record.keeps_activities && record.phase() == Phase::Completed
+    record.keeps_activities() && record.phase() == Phase::Completed
 }

@@ -10,7 +10,6 @@
 //!
 //! A rule can say that its handler undoes only when all nodes know `Feature::Undoing`. So the rows decide here, and not `Plan::has`.
 
-use bytes::Bytes;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::command::Feature;
@@ -25,7 +24,7 @@ impl Plan<'_> {
     /// Whether a handler that undoes would start, if the orchestration ended now without completing.
     pub(crate) fn needs_undoing(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         let rules = read::end_rules_of(self.view, at.hub).unwrap_or_default();
-        record.handler.is_none() && rules.handler_at_end(record).is_some_and(|it| it.undoes)
+        record.handler().is_none() && rules.handler_at_end(record).is_some_and(|it| it.undoes)
     }
 
     /// Whether any rule of a task hub has a handler that undoes.
@@ -35,12 +34,12 @@ impl Plan<'_> {
 
     /// Takes the next step for an orchestration that has had its last turn, and has nothing to wait for now.
     pub(crate) fn advance_undoing(&mut self, at: InstanceKey, record: InstanceRecord) {
-        let Some(undoing) = record.undoing.clone() else { return };
+        let Some(undoing) = record.postponed_end().cloned() else { return };
         let turn = TurnCommit::without_events(at, record, self.stamp.now);
         if self.needs_undoing(&turn.at, &turn.record) {
             turn.start_undoing(self, &undoing.end);
         } else {
-            turn.end_after_undoing(self, *undoing);
+            turn.end_after_undoing(self, undoing);
         }
     }
 }
@@ -57,26 +56,20 @@ impl TurnCommit {
         plan.append(&self.at, &mut self.record, appended);
         let is_cancelled = self.record.is_cancelling();
         let undoing = Undoing { end: end.clone(), event_id, since: self.now, is_cancelled };
-        self.record = InstanceRecord {
-            status: OrchestrationStatus::Running.into(),
-            undoing: Some(Box::new(undoing)),
-            suspension: None,
-            terminating: false,
-            termination_cascade: None,
-            repair_turn: None,
-            ..self.record
-        };
         if is_cancelled {
+            self.record.postpone_end(undoing);
             self.start_undoing(plan, &end);
         } else {
-            self.stop_steps(plan, end.orchestration_status());
+            self.stop_steps(plan, undoing);
         }
     }
 
-    fn stop_steps(self, plan: &mut Plan<'_>, status: OrchestrationStatus) {
+    fn stop_steps(self, plan: &mut Plan<'_>, undoing: Undoing) {
+        let status = undoing.end.orchestration_status();
         let TurnCommit { at, mut record, children, results, to_self, .. } = self;
+        record.last_turn_ended();
         // The activities of this turn have no rows yet, so they still run (R4.26).
-        plan.stop_activities(&at, record.generation);
+        plan.stop_activities(&at, record.generation());
         if status == OrchestrationStatus::Terminated {
             plan.drop_unawaited(&at, &mut record);
         }
@@ -94,29 +87,32 @@ impl TurnCommit {
             follows_failure: true,
             ..Default::default()
         };
-        plan.afterwards(|plan| plan.await_steps(&at, record, request));
+        plan.afterwards(|plan| plan.await_steps(&at, record, request, Some(undoing)));
     }
 
     fn start_undoing(mut self, plan: &mut Plan<'_>, end: &wire::ExecutionCompletedEvent) {
         self.close_inbox(plan, end.orchestration_status(), None);
-        let (at, mut record) =
-            (self.at, InstanceRecord { raised_events: 0, backlog: None, ..self.record });
+        let TurnCommit { at, mut record, .. } = self;
+        record.events_mut().close();
         plan.give_up_activities(&at, &mut record);
         plan.clear_timers(&at, &record);
         plan.release_locks(&at, &mut record);
-        plan.start_handler(&at, &mut record, end);
-        record.events_of_handler =
-            (!plan.predates(Feature::LateRequests)).then_some(record.kept_events);
+        if let (Some(handler), _) = plan.start_handler(&at, &record, end) {
+            record.begin_compensating(handler);
+        }
+        if !plan.predates(Feature::LateRequests) {
+            record.kept_mut().compensation_began();
+        }
         plan.write_with_new_end(&at, record);
     }
 
     /// Writes the last row of the history again, with the end. Reads look for the cause of an end in this row.
     fn end_after_undoing(mut self, plan: &mut Plan<'_>, undoing: Undoing) {
         let record = &mut self.record;
-        let row = HistoryRows::of(&self.at, record.generation).row(plan.view, record.last_chunk);
+        let row = HistoryRows::of(&self.at, record.generation())
+            .row(plan.view, record.history().last_chunk());
         self.appended = row.into_iter().flat_map(ChunkEvents::of).collect();
-        record.history_events = record.last_chunk;
-        record.history_bytes -= self.appended.iter().map(Bytes::len).sum::<usize>() as u64;
+        record.history_mut().last_row_reopened(&self.appended);
         self.end(plan, undoing.event_id, undoing.end);
     }
 }

@@ -37,23 +37,25 @@ pub(crate) fn waive(plan: &mut Plan<'_>, command: &Waive) -> CommandResult {
 
 /// Marks a handler of the instance `handled` as waived.
 pub(crate) fn receive_waiver(plan: &mut Plan<'_>, at: &InstanceKey, handled: &str) {
-    if let Some(record) = handler(plan, at, handled).filter(|it| !it.is_waived) {
-        let record = Box::new(InstanceRecord { is_waived: true, ..record });
-        plan.push(Event::InstanceWritten { at: at.clone(), record });
+    if let Some(mut record) = handler(plan, at, handled).filter(|it| !it.is_waived())
+        && let Some(role) = record.handler_role_mut()
+    {
+        role.waive();
+        plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
     }
 }
 
 /// Marks a handler of the instance `handled` as outdated. The new run can be deleted long before the handler.
 pub(crate) fn receive_replacement(plan: &mut Plan<'_>, at: &InstanceKey, handled: &str) {
-    if let Some(record) = handler(plan, at, handled) {
-        let record = Box::new(InstanceRecord { is_outdated: true, ..record });
-        plan.push(Event::InstanceWritten { at: at.clone(), record });
+    if let Some(mut record) = handler(plan, at, handled) {
+        record.outdate();
+        plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
     }
 }
 
 fn handler(plan: &Plan<'_>, at: &InstanceKey, handled: &str) -> Option<InstanceRecord> {
     let record = read::head(plan.view, at)?;
-    (record.is_handler() && record.handler_of.as_deref() == Some(handled)).then_some(record)
+    (record.is_handler() && record.handler_of() == Some(handled)).then_some(record)
 }
 
 impl Plan<'_> {
@@ -73,7 +75,7 @@ impl Plan<'_> {
 
     /// The purge of a handler counts as its waiver.
     pub(crate) fn waive_purged(&mut self, at: &InstanceKey, record: &InstanceRecord) {
-        if let Some(handled) = &record.handler_of
+        if let Some(handled) = record.handler_of()
             && !self.predates(Feature::Waivers)
             && read::due_handler(self.view, at, record).is_some()
         {

@@ -42,12 +42,11 @@ pub(crate) fn receive_operation_result(
 ) {
     let OperationResultMessage { generation, request_id, output, failure } = ended;
     let waits = |record: &InstanceRecord| {
-        (record.calls_since.unwrap_or(record.generation)..=record.generation).contains(&generation)
+        (record.steps().calls_since().unwrap_or_else(|| record.generation())..=record.generation())
+            .contains(&generation)
     };
     if let Some(mut record) = read::head(plan.view, at).filter(waits) {
-        if record.is_cancelling()
-            && let Some(cancel) = &mut record.cancel
-        {
+        if let Some(cancel) = record.open_cancel() {
             cancel.open_calls = cancel.open_calls.saturating_sub(1);
             plan.write(at, record.clone());
         }
@@ -77,10 +76,10 @@ fn result_event(
 /// orchestration has already left the section, because leaving it releases the locks.
 pub(crate) fn receive_lock_grant(plan: &mut Plan<'_>, at: &InstanceKey, owner: LockOwner) {
     let Some(mut record) = read::head(plan.view, at) else { return };
-    if record.generation != owner.orchestration.generation {
+    if record.generation() != owner.orchestration.generation {
         return;
     }
-    let Some(section) = &mut record.critical_section else { return };
+    let Some(section) = record.steps_mut().critical_section_mut() else { return };
     if section.lock_owner(owner.orchestration.clone()) != owner || section.granted {
         return;
     }
@@ -100,7 +99,7 @@ pub(crate) fn check(
     sorted: SortedActions,
     id_limit: IdLimit,
 ) -> Result<SortedActions, String> {
-    let mut section = record.critical_section.clone();
+    let mut section = record.steps().critical_section().cloned();
     for (id, action) in &sorted.actions {
         match action {
             // Some workers send entity operations as external events. This server does not support them (R5.35).
@@ -222,7 +221,7 @@ impl TurnCommit {
         action: wire::SendEntityMessageAction,
     ) {
         let Some(message) = action.entity_message_type else { return };
-        let sender = GenerationRef::new(&self.at, self.record.generation);
+        let sender = GenerationRef::new(&self.at, self.record.generation());
         // The history must contain the event exactly as the worker sent it (R4.25).
         let event = match message {
             Message::EntityOperationSignaled(signal) => {
@@ -232,7 +231,9 @@ impl TurnCommit {
                 EventType::EntityOperationSignaled(signal)
             }
             Message::EntityOperationCalled(call) => {
-                self.record.open_calls += if plan.predates(Feature::Backlogs) { 0 } else { 1 };
+                if !plan.predates(Feature::Backlogs) {
+                    self.record.steps_mut().call_sent();
+                }
                 if let Some(failure) = self.withheld_failure(id) {
                     let failed = result_event(call.request_id.clone(), None, Some(failure));
                     self.results.push(history(NO_ID, self.now, failed));
@@ -244,18 +245,20 @@ impl TurnCommit {
                 EventType::EntityOperationCalled(call)
             }
             Message::EntityLockRequested(request) => {
-                let index = self.record.history_events + self.appended.len() as u32;
+                let index = self.record.history().events() + self.appended.len() as u32;
                 let section = requested_section(&request, index);
                 let owner = section.lock_owner(sender);
                 if let Some(first) = section.set.first() {
                     let lock = LockRequest { owner, set: section.set.clone(), index: 0, since: 0 };
                     plan.send(self.at.hub, first, MessageBody::Lock(lock));
                 }
-                self.record.critical_section = Some(section);
+                *self.record.steps_mut().critical_section_mut() = Some(section);
                 EventType::EntityLockRequested(request)
             }
             Message::EntityUnlockSent(unlock) => {
-                if let Some(released) = apply_unlock(&mut self.record.critical_section, &unlock) {
+                if let Some(released) =
+                    apply_unlock(self.record.steps_mut().critical_section_mut(), &unlock)
+                {
                     plan.release_section(&self.at, sender.generation, released);
                 }
                 EventType::EntityUnlockSent(unlock)
@@ -287,7 +290,7 @@ impl TurnCommit {
         let request_id = call.request_id.clone();
         let call = wire::EntityOperationCalledEvent {
             parent_instance_id: Some(self.at.instance.as_str().into()),
-            parent_execution_id: Some(self.record.execution_id.as_str().into()),
+            parent_execution_id: Some(self.record.execution_id().into()),
             ..call.clone()
         };
         let event = history(NO_ID, self.now, EventType::EntityOperationCalled(call));
@@ -302,8 +305,8 @@ impl Plan<'_> {
         if durahub_proto::mistakes::Mistake::ReleaseNoLock.is_on() {
             return;
         }
-        if let Some(section) = record.critical_section.take() {
-            self.release_section(at, record.generation, section);
+        if let Some(section) = record.steps_mut().critical_section_mut().take() {
+            self.release_section(at, record.generation(), section);
         }
     }
 

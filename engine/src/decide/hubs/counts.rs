@@ -3,8 +3,6 @@
 //! A partition stores no counts before the first of these commands. So replicas of older versions have the same rows
 //! until all nodes are upgraded.
 
-use prost::Message as _;
-
 use crate::Event;
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Reply};
@@ -25,9 +23,9 @@ pub(crate) fn count_instances(plan: &mut Plan<'_>) -> CommandResult {
     };
     let (mut instances, mut through, mut bytes) = (Vec::new(), None, 0);
     INSTANCES.with(()).after(after).visit(plan.view, |at, record| {
-        bytes += record.encoded_len();
+        bytes += record.stored_bytes();
         if !at.is_entity() {
-            instances.push((at.hub, record.status(), record.name));
+            instances.push((at.hub, record.status(), record.name().to_owned()));
         }
         through = (instances.len() >= RECORDS || bytes >= BYTES).then_some(at);
         continue_if(through.is_none())

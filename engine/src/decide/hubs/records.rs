@@ -97,7 +97,7 @@ pub(crate) fn clear_hub(plan: &mut Plan<'_>, command: ClearHub) -> CommandResult
         events -= waiting.len();
         if let Some(record) = read::head(plan.view, at) {
             plan.remove(at, &record);
-            let Some(left) = events.checked_sub(record.kept_events as usize) else { break };
+            let Some(left) = events.checked_sub(record.kept().count() as usize) else { break };
             events = left;
         }
     }

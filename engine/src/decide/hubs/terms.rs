@@ -3,8 +3,6 @@
 //! A partition has no index before the first of these commands. So replicas of older versions have the same rows until all
 //! nodes are upgraded.
 
-use prost::Message as _;
-
 use crate::Event;
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Reply};
@@ -25,7 +23,7 @@ pub(crate) fn index_terms(plan: &mut Plan<'_>) -> CommandResult {
     let mut rows = Vec::new();
     let mut bytes = 0;
     INSTANCES.with(()).after(index.through.take()).visit(plan.view, |at, record| {
-        bytes += record.encoded_len();
+        bytes += record.stored_bytes();
         rows.extend(term_rows(&at, &record));
         index.scanned += 1;
         index.through = (rows.len() >= ROWS || bytes >= BYTES).then_some(at);

@@ -23,7 +23,7 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     plan.push(Event::TaskClosed { item: item.clone() });
 
     // The result of an activity can arrive after the end of the generation that scheduled the activity (R4.29).
-    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation == generation) {
+    if let Some(record) = read::head(plan.view, &at).filter(|it| it.generation() == generation) {
         let now = plan.stamp.now;
         let event = || command.event(task.task_id, task.attempts(), now);
         match plan.plan_next_attempt(&item, &task, &record, &command) {

@@ -46,13 +46,13 @@ impl Plan<'_> {
     /// Whether a new event must go into the backlog. A timer follows the events that were in time for it.
     pub(crate) fn must_wait(&self, record: &InstanceRecord, event: &[u8]) -> bool {
         let is_external = || EventCategory::of(event) == EventCategory::Raised;
-        if record.backlog_events() > 0 {
+        if record.events().in_backlog() > 0 {
             return is_external() || is_fired_timer(event);
         }
         if self.predates(Feature::Backlogs) {
             return false;
         }
-        record.event_bytes + event.len() as u64 > EVENT_BYTES && is_external()
+        record.events().bytes() + event.len() as u64 > EVENT_BYTES && is_external()
     }
 
     /// After an external event, the caller must store `record`.
@@ -63,8 +63,7 @@ impl Plan<'_> {
         event: Bytes,
     ) {
         if EventCategory::of(&event) == EventCategory::Raised {
-            record.raised_events = record.raised_events.saturating_add(1);
-            record.backlog.get_or_insert_default().add(&event);
+            record.events_mut().joined_backlog(&event);
         }
         let position = self.next_position().in_backlog();
         self.push(Event::EventReceived { at: at.clone(), position, event });
@@ -89,17 +88,21 @@ impl Plan<'_> {
                 },
             );
         }
-        record.raised_events += events;
-        if record.raised_events > 0 {
-            record.backlog =
-                Some(Box::new(Backlog { events, bytes, is_inherited: true, ..Default::default() }));
+        record.events_mut().arrived(events);
+        if record.events().unprocessed() > 0 {
+            record.events_mut().inherit_backlog(Backlog {
+                events,
+                bytes,
+                is_inherited: true,
+                ..Default::default()
+            });
         }
     }
 
     /// Handles the timer of a backlog. A pause does not count if it ends during a suspension or before a turn.
     pub(crate) fn end_backlog_pause(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
         if is_idle(self.view, at, &record)
-            && let Some(backlog) = &mut record.backlog
+            && let Some(backlog) = record.events_mut().backlog_mut()
         {
             backlog.is_overdue = backlog.has_waited;
             backlog.has_waited = true;
@@ -120,7 +123,8 @@ impl Plan<'_> {
         let rows = Overlay::new(self.view, &changes);
         for (at, has_new_timer) in changed {
             let Some(mut record) = read::head(&rows, &at) else { continue };
-            let Some(mut backlog) = record.backlog.clone().filter(|it| it.events > 0) else {
+            let Some(mut backlog) = record.events().backlog().filter(|it| it.events > 0).cloned()
+            else {
                 continue;
             };
             if has_new_timer && backlog.first_timer == 0 {
@@ -132,7 +136,9 @@ impl Plan<'_> {
             } else {
                 self.advance(&rows, &at, &mut record, &mut backlog);
             }
-            record.backlog = Some(backlog);
+            if let Some(stored) = record.events_mut().backlog_mut() {
+                *stored = backlog;
+            }
             self.push(Event::InstanceWritten { at, record: Box::new(record) });
         }
     }
@@ -144,17 +150,18 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         backlog: &mut Backlog,
     ) {
-        let is_due = std::mem::take(&mut backlog.is_overdue) || record.event_bytes < PORTION_BYTES;
+        let is_due =
+            std::mem::take(&mut backlog.is_overdue) || record.events().bytes() < PORTION_BYTES;
         if !is_due && !is_idle(rows, at, record) {
             return;
         }
         let item = pause_timer(at, record);
-        let has_room = record.event_bytes <= EVENT_BYTES || fits_completely(record);
+        let has_room = record.events().bytes() <= EVENT_BYTES || fits_completely(record);
         if is_due
             || (backlog.has_waited && has_room)
             || !has_open_step(rows, at, record, backlog.first_step)
         {
-            let portion = PORTION_BYTES.max(record.event_bytes / PORTION_DIVISOR);
+            let portion = PORTION_BYTES.max(record.events().bytes() / PORTION_DIVISOR);
             self.deliver_portion(rows, at, record, backlog, portion);
         } else if !TIMERS.contains(rows, &item) {
             let pause = if backlog.has_waited { LATER_PAUSE } else { FIRST_PAUSE };
@@ -190,7 +197,7 @@ impl Plan<'_> {
                 backlog.events = backlog.events.saturating_sub(1);
                 backlog.bytes = backlog.bytes.saturating_sub(bytes);
                 // `add_before_backlog` counts the event again.
-                record.raised_events = record.raised_events.saturating_sub(1);
+                record.events_mut().taken();
             }
             self.push(Event::EventTaken { at: at.clone(), position });
             self.add_before_backlog(at, record, event);
@@ -206,7 +213,7 @@ impl Plan<'_> {
 }
 
 fn pause_timer(at: &InstanceKey, record: &InstanceRecord) -> ActionKey {
-    ActionKey { at: at.clone(), generation: record.generation, number: TIMER_NUMBER }
+    ActionKey { at: at.clone(), generation: record.generation(), number: TIMER_NUMBER }
 }
 
 /// Returns the orchestrations with a backlog that a command has changed, and whether a timer has joined each backlog.
@@ -214,7 +221,7 @@ fn changed_backlogs(events: &[Event]) -> BTreeMap<InstanceKey, bool> {
     let mut changed = BTreeMap::new();
     for event in events {
         match event {
-            Event::InstanceWritten { at, record } if record.backlog_events() > 0 => {
+            Event::InstanceWritten { at, record } if record.events().in_backlog() > 0 => {
                 changed.entry(at.clone()).or_insert(false);
             }
             Event::EventReceived { at, position, event }
@@ -252,7 +259,7 @@ pub(crate) fn delays(
     record: &InstanceRecord,
     timer: &TimerRecord,
 ) -> bool {
-    record.backlog_events() > 0
+    record.events().in_backlog() > 0
         && !fits_completely(record)
         && !is_overtaken_by(rows, at, record, timer)
 }
@@ -265,10 +272,10 @@ pub(crate) fn can_arrive_at_once(history_bytes: u64, event_bytes: u64) -> bool {
 /// Whether the whole backlog can arrive during a step. An inherited one never does: it would fill the history in each
 /// generation, and leave no room for a large result.
 fn fits_completely(record: &InstanceRecord) -> bool {
-    let used = record.history_bytes.max(record.event_bytes);
-    record.backlog.as_ref().is_none_or(|backlog| {
-        let framing = u64::from(record.history_events + backlog.events) * read::EVENT_OVERHEAD;
-        let limit = match **backlog {
+    let used = record.history().bytes().max(record.events().bytes());
+    record.events().backlog().is_none_or(|backlog| {
+        let framing = u64::from(record.history().events() + backlog.events) * read::EVENT_OVERHEAD;
+        let limit = match backlog {
             Backlog { is_inherited: true, .. } => EVENT_BYTES,
             Backlog { has_other_name: true, .. } => MIXED_HISTORY_BYTES,
             _ => HISTORY_BYTES,
@@ -280,11 +287,13 @@ fn fits_completely(record: &InstanceRecord) -> bool {
 /// Notes a turn that has begun a step or changed the custom status. If it had only external events, the orchestrator does
 /// not await its older steps. An example is a child that runs beside a loop over events.
 pub(crate) fn note_reaction(record: &mut InstanceRecord, events: &[Bytes]) {
-    if let Some(backlog) = record.backlog.as_mut().filter(|it| it.has_waited && !it.is_inherited)
+    let next_number = record.next_number();
+    if let Some(backlog) =
+        record.events_mut().backlog_mut().filter(|it| it.has_waited && !it.is_inherited)
         && events.iter().all(|event| EventCategory::of(event) == EventCategory::Raised)
     {
-        backlog.first_step = record.next_number;
-        record.open_calls = 0;
+        backlog.first_step = next_number;
+        record.steps_mut().calls_left_behind();
     }
 }
 
@@ -295,9 +304,9 @@ fn is_idle(rows: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
 
 /// A timer is no such step, because it often limits the wait for an event. The pause before a retry is one.
 fn has_open_step(rows: &dyn View, at: &InstanceKey, record: &InstanceRecord, number: u64) -> bool {
-    let first = ActionKey { at: at.clone(), generation: record.generation, number };
-    record.open_calls > 0
-        || record.critical_section.as_ref().is_some_and(|section| !section.granted)
+    let first = ActionKey { at: at.clone(), generation: record.generation(), number };
+    record.steps().open_calls() > 0
+        || record.steps().critical_section().is_some_and(|section| !section.granted)
         || has_row(rows, &TASKS, &first, |_| true)
         || has_row(rows, &CHILDREN, &first, |child| child.is_open())
         || has_row(rows, &TIMERS, &first, |timer| timer.is_retry_pause)

@@ -15,9 +15,6 @@ use crate::state::{
 };
 use crate::{Event, read};
 
-/// A generation stores reports of its children up to this size in bytes, because some commands read all its children.
-const REPORT_BYTES: u64 = 16 << 20;
-
 /// Puts the result of a child into the inbox of its parent. The result is dropped if another generation has begun, or if the
 /// parent already has a result of this child (R4.40).
 pub(crate) fn receive_child_result(
@@ -38,7 +35,7 @@ pub(crate) fn receive_child_result(
         Some(failure) => plan.receive_child_failure(at, &mut record, &mut child, failure),
         None => plan.add_event(at, &mut record, answer(child.task_id, ended.result, None)),
     }
-    if let Some(cancel) = &mut record.cancel {
+    if let Some(cancel) = record.open_cancel() {
         cancel.open_children = cancel.open_children.saturating_sub(1);
         cancel.open_handlers += u32::from(child.has_running_handler());
     }
@@ -52,9 +49,7 @@ fn note_end(record: &mut InstanceRecord, child: &mut ChildRecord, report: Option
     child.has_result = true;
     child.report = report;
     if let Some(report) = &mut child.report {
-        // Each report leaves most of the remaining room to later ones.
-        let room = REPORT_BYTES.saturating_sub(record.report_bytes) / 16;
-        record.report_bytes += report.shrink(None, room as usize) as u64;
+        record.count_report(report.shrink(None, record.room_for_report()));
     }
 }
 
@@ -64,7 +59,8 @@ fn keep_child_result(plan: &mut Plan<'_>, at: &InstanceKey, ended: ChildResultMe
     if ended.failure.is_some() || plan.predates(Feature::LateRequests) {
         return;
     }
-    let keeps = |it: &InstanceRecord| it.generation == ended.link.generation && it.keeps_results;
+    let keeps =
+        |it: &InstanceRecord| it.generation() == ended.link.generation && it.kept().keeps_results();
     let Some(mut record) = read::head(plan.view, at).filter(keeps) else { return };
     let item = ended.link.item(at.clone());
     let Some(mut child) = CHILDREN.get(plan.view, &item).filter(|it| !it.has_result) else {
@@ -155,7 +151,7 @@ impl Plan<'_> {
         self.terminate_earlier_children(at, record, cascade, receipt);
         // A child that a repair has moved still refers to an earlier generation.
         let is_reached = |child: &ChildRecord| {
-            child.previous_link.is_some() && record.first_generation > Some(0)
+            child.previous_link.is_some() && record.first_generation() > Some(0)
         };
         for (item, child) in children.into_iter().filter(|(_, child)| !is_reached(child)) {
             let from = ParentRef { instance: at.instance.clone(), link: child.link(item) };
@@ -166,7 +162,7 @@ impl Plan<'_> {
                 from: Some(from),
                 cancel: cascade.cancel.clone(),
                 receipt: self.split_receipt(receipt).map(|it| Receipt { is_for_open_child, ..it }),
-                no_handler: record.starts_no_handler,
+                no_handler: record.starts_no_handler(),
             };
             self.send(at.hub, child.instance.clone(), MessageBody::Terminate(message));
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::start::{add_execution_started, new_execution_id};
+use super::start::add_execution_started;
 use super::turn::TurnCommit;
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
@@ -24,7 +24,7 @@ impl TurnCommit {
         carried: Vec<Bytes>,
     ) {
         if self.inherits_tags && !action.tags.is_empty() {
-            inherit_tags(&mut action.tags, &self.record.tags);
+            inherit_tags(&mut action.tags, self.record.tags());
         }
         let passed_on = self.events_to_pass_on(plan, carried);
         let TurnCommit { at, record: mut old, processed, terminates_self, now, .. } = self;
@@ -40,23 +40,15 @@ impl TurnCommit {
         for (position, _) in &remaining {
             plan.push(Event::EventTaken { at: at.clone(), position: *position });
         }
-        let backlog = old.backlog.take();
-        let inherited = plan.end_generation(&at, old, &Ending::ContinueAsNew);
-        let mut record = InstanceRecord {
-            version: action.new_version.or(inherited.version),
-            tags: if action.tags.is_empty() { inherited.tags } else { action.tags },
-            status: OrchestrationStatus::Running.into(),
-            updated: now,
-            execution_id: new_execution_id(plan.stamp.seed),
-            generation: plan.new_generation(),
-            next_custom_status: self.next_custom_status,
-            ..inherited
-        };
-        if record.is_suspended() {
-            record.status = OrchestrationStatus::Suspended.into();
-        }
+        let backlog = old.events().backlog().cloned();
+        plan.end_generation(&at, &mut old, &Ending::ContinueAsNew);
+        let next = plan.next_generation(now);
+        let mut record =
+            old.continued_as_new(next, action.new_version, action.tags, self.next_custom_status);
         add_execution_started(plan, &at, &mut record, now, action.result);
-        record.terminating |= terminates_self;
+        if terminates_self {
+            record.begin_terminating();
+        }
         for event in passed_on {
             plan.add_before_backlog(&at, &mut record, event);
         }
@@ -87,7 +79,7 @@ fn carry_over(
     record: &mut InstanceRecord,
     remaining: Vec<(Position, Bytes)>,
 ) {
-    let mut suspension_position = record.suspension.as_ref().map(Suspension::position);
+    let mut suspension_position = record.suspension().map(Suspension::position);
     for (position, event) in remaining {
         if let Some(old) = suspension_position.filter(|suspended| *suspended <= position) {
             suspension_position = None;
@@ -109,7 +101,7 @@ fn carry_over(
                 | EventType::EntityOperationFailed(_)
                 | EventType::EntityLockGranted(_),
             ) => continue,
-            Some(EventType::ExecutionTerminated(_)) => record.terminating = true,
+            Some(EventType::ExecutionTerminated(_)) => record.begin_terminating(),
             Some(_) => {}
         }
         plan.add_before_backlog(at, record, event);
@@ -126,9 +118,6 @@ pub(crate) fn reserve_suspension(
     recorded: bool,
 ) -> Position {
     let (position, _for_the_resumption) = (plan.next_position(), plan.next_position());
-    if let Some(suspension) = &mut record.suspension {
-        (suspension.sequence, suspension.sub) = (position.sequence, position.sub);
-        suspension.recorded = recorded;
-    }
+    record.move_suspension(position, recorded);
     position
 }

@@ -8,7 +8,7 @@ use crate::command::{ExpireRuns, Feature};
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::RUNS_BY_END;
-use crate::state::{EARLIER_EXECUTIONS_MAX, EarlierExecution, InstanceKey, InstanceRecord};
+use crate::state::{EarlierExecution, InstanceKey, InstanceRecord};
 use crate::{Effect, Event, read};
 
 /// Maximum number of instances that one command changes.
@@ -17,28 +17,26 @@ const INSTANCES: usize = 32;
 impl Plan<'_> {
     /// Lists the current generation as one that a repair has replaced.
     pub(crate) fn remember_repaired(&self, record: &mut InstanceRecord) {
-        let execution = EarlierExecution::of(record, self.stamp.now);
+        let execution = record.execution(self.stamp.now);
         if self.predates(Feature::SeparateRuns) {
-            return record.remember_execution(execution);
+            return record.remember_predecessor(execution);
         }
-        record.remember_execution(EarlierExecution { is_repaired: true, ..execution });
+        record.remember_predecessor(EarlierExecution { is_repaired: true, ..execution });
     }
 
     /// Lists the current generation as one that a next run has replaced.
     pub(crate) fn remember_run(&self, record: &mut InstanceRecord) {
-        let execution = EarlierExecution::of(record, self.stamp.now);
+        let execution = record.execution(self.stamp.now);
         if self.predates(Feature::SeparateRuns) {
-            return record.remember_execution(execution);
+            return record.remember_predecessor(execution);
         }
-        // Older versions have stored no cause. Their completed executions from before the current run count as runs.
-        let current_run = record.first_generation.unwrap_or(record.generation);
-        for earlier in record.earlier.iter_mut().filter(|it| !it.is_repaired) {
-            earlier.is_run |= earlier.generation < current_run
-                && earlier.status() == OrchestrationStatus::Completed;
-        }
-        let start_id =
-            if self.predates(Feature::StartIdsOfRuns) { None } else { record.start_id.clone() };
-        record.remember_execution(EarlierExecution { is_run: true, start_id, ..execution });
+        record.classify_predecessors();
+        let start_id = if self.predates(Feature::StartIdsOfRuns) {
+            None
+        } else {
+            record.start_id().map(str::to_owned)
+        };
+        record.remember_predecessor(EarlierExecution { is_run: true, start_id, ..execution });
     }
 
     /// Lists the runs that stay readable when a new start takes the id.
@@ -50,7 +48,7 @@ impl Plan<'_> {
         if !self.has(Feature::ReplacedRuns) {
             return;
         }
-        let mut runs = record.earlier.clone();
+        let mut runs = record.earlier().predecessors().to_vec();
         // The reset of a parent lists the failed run of its child as repaired, and the parent's next retry comes here.
         runs.retain(|it| match it.is_run {
             true => it.status() != Completed,
@@ -59,17 +57,13 @@ impl Plan<'_> {
         runs.iter_mut().for_each(|it| it.is_run = true);
         // The messages of one delivery can begin two generations with the same number, and so with the same rows.
         let has_own_history =
-            record.history_events > 0 && record.generation != self.new_generation();
+            record.history().events() > 0 && record.generation() != self.new_generation();
         if has_own_history && record.status() != Completed {
-            let status = if record.is_terminal() { record.status } else { Terminated.into() };
-            let execution = EarlierExecution::of(record, self.stamp.now);
+            let status = if record.is_terminal() { record.status() } else { Terminated }.into();
+            let execution = record.execution(self.stamp.now);
             runs.push(EarlierExecution { status, is_run: true, ..execution });
         }
-        record.replaced_runs.extend(runs);
-        // The first run stays, because it has the original error.
-        while record.replaced_runs.len() > EARLIER_EXECUTIONS_MAX {
-            record.replaced_runs.remove(1);
-        }
+        record.remember_replaced_runs(runs);
     }
 }
 
@@ -80,17 +74,12 @@ pub(crate) fn expire_runs(plan: &mut Plan<'_>, command: &ExpireRuns) -> CommandR
     let rows = RUNS_BY_END.with(prefix).through((prefix, ended_before.saturating_sub(1)));
     let keys = rows.limit(INSTANCES).keys(plan.view);
     let instances: BTreeSet<_> = keys.into_iter().map(|(_, _, cursor)| cursor.instance).collect();
-    let has_expired =
-        |it: &mut EarlierExecution| it.is_run && it.status == status && it.ended < ended_before;
+    let has_expired = |it: &EarlierExecution| it.status == status && it.ended < ended_before;
     let mut count = 0;
     for instance in instances {
         let at = InstanceKey::new(hub, instance);
         let Some(mut record) = read::head(plan.view, &at) else { continue };
-        let expired = record.earlier.extract_if(.., has_expired);
-        let expired = expired.chain(record.replaced_runs.extract_if(.., has_expired));
-        for EarlierExecution { generation, .. } in expired {
-            // Lets `evolve` write the index rows again.
-            record.indexed_status = None;
+        for generation in record.forget_runs(has_expired) {
             plan.push(Event::GenerationDiscarded { at: at.clone(), generation, later: true });
             count += 1;
         }

@@ -14,20 +14,21 @@ use crate::{Effect, Event, read};
 pub(crate) fn hold_turn(plan: &mut Plan<'_>, command: HoldTurn) -> CommandResult {
     let HoldTurn { turn, failure, is_bug } = command;
     let (mut record, _) = read::current_turn(plan.view, &turn).ok_or(Rejection::StaleTurn)?;
-    let old = record.hold.take();
-    let hold = Box::new(Hold {
+    let old = record.end_hold();
+    let hold = Hold {
         since: old.as_ref().map_or(plan.stamp.now, |it| it.since),
         failure,
         is_bug,
         is_indexed: !plan.predates(Feature::HeldBugs)
             || old.as_ref().is_some_and(|it| it.is_indexed),
-    });
-    if old.as_ref() != Some(&hold) {
+    };
+    if old.as_deref() != Some(&hold) {
         if hold.is_indexed {
-            // Lets `evolve` write the index rows again, because the error may have another type.
-            record.indexed_status = None;
+            // The error may have another type.
+            record.invalidate_index();
         }
-        plan.write(&turn.at(), InstanceRecord { hold: Some(hold), ..record });
+        record.begin_hold(hold);
+        plan.write(&turn.at(), record);
     }
     Ok(Reply::Held)
 }
@@ -49,9 +50,8 @@ pub(crate) fn drop_event(
     })?;
     let (position, event) = inbox.remove(index);
     plan.push(Event::EventTaken { at: at.clone(), position });
-    record.raised_events = record.raised_events.saturating_sub(1);
-    record.event_bytes = record.event_bytes.saturating_sub(event.len() as u64);
-    plan.emit(record.hold.take().map(|_| Effect::HoldEnded { at: at.clone() }));
+    record.events_mut().dropped(&event);
+    plan.emit(record.end_hold().map(|_| Effect::HoldEnded { at: at.clone() }));
 
     let first_position = inbox.first().map(|(position, _)| *position);
     plan.record_suspension(at, record, first_position);

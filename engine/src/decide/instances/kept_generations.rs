@@ -4,11 +4,10 @@
 //! charges. The fourth month deletes the first one in its own command, so even a fast loop needs no further space and no sweeper.
 
 use bytes::Bytes;
-use durahub_proto::wire::OrchestrationStatus;
 
 use crate::decide::Plan;
 use crate::state::keys::KeyRange;
-use crate::state::{EarlierExecution, HistoryRows, InstanceKey, InstanceRecord};
+use crate::state::{HistoryRows, InstanceKey, InstanceRecord};
 use crate::{Event, read};
 
 impl Plan<'_> {
@@ -21,9 +20,7 @@ impl Plan<'_> {
         ended: i64,
     ) {
         self.append(at, record, last_turn);
-        let status = OrchestrationStatus::ContinuedAsNew.into();
-        let execution = EarlierExecution { status, ..EarlierExecution::of(record, ended) };
-        record.kept_generations.push(execution);
+        record.keep_generation(ended);
     }
 
     /// Deletes all kept histories but the `count` newest ones.
@@ -33,9 +30,8 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         count: u32,
     ) {
-        let excess = record.kept_generations.len().saturating_sub(count as usize);
         let mut needs_sweeper = false;
-        for old in record.kept_generations.drain(..excess) {
+        for old in record.trim_kept_generations(count as usize) {
             // Only the history goes. An activity that nobody has awaited can still have its row in that generation.
             match self.budget.spend_rows(old.history_events.into(), old.history_bytes) {
                 true => self.delete_ranges(&[HistoryRows::of(at, old.generation).range()]),
@@ -49,8 +45,13 @@ impl Plan<'_> {
 
     /// Deletes the generation that continues as new. If it is kept, its history stays.
     pub(crate) fn discard_continued(&mut self, at: &InstanceKey, record: &InstanceRecord) {
-        let generation = record.generation;
-        match record.kept_generations.last().is_some_and(|it| it.generation == generation) {
+        let generation = record.generation();
+        match record
+            .earlier()
+            .kept_generations()
+            .last()
+            .is_some_and(|it| it.generation == generation)
+        {
             true => self.delete_ranges(&read::action_ranges(at, generation, generation)),
             false => self.discard(at, record),
         }

@@ -27,9 +27,9 @@ impl TurnCommit {
         mut action: wire::CreateSubOrchestrationAction,
     ) {
         if self.inherits_tags {
-            inherit_tags(&mut action.tags, &self.record.tags);
+            inherit_tags(&mut action.tags, self.record.tags());
         }
-        let trace = action.parent_trace_context.or_else(|| self.record.parent_trace.clone());
+        let trace = action.parent_trace_context.or_else(|| self.record.parent_trace().cloned());
         let instance = match action.instance_id.is_empty() {
             // One SDK sends no instance id for a child and lets the server choose it (R4.36).
             true => format!("{}:{id:04x}", self.at.instance),
@@ -131,7 +131,7 @@ pub(crate) fn start_child(
     created: wire::SubOrchestrationInstanceCreatedEvent,
 ) -> StartMessage {
     let mut tags = created.tags;
-    tags.extend(record.handler_of.clone().map(|handled| (HANDLER_TAG.to_owned(), handled)));
+    tags.extend(record.handler_of().map(|handled| (HANDLER_TAG.to_owned(), handled.to_owned())));
     let request = wire::CreateInstanceRequest {
         name: created.name,
         version: created.version,
@@ -142,18 +142,19 @@ pub(crate) fn start_child(
     };
     let info = wire::ParentInstanceInfo {
         task_scheduled_id: task_id,
-        name: Some(record.name.as_str().into()),
-        version: record.version.clone(),
+        name: Some(record.name().into()),
+        version: record.version().cloned(),
         orchestration_instance: Some(orchestration_instance(at, record)),
     };
-    let mut repaired_generations: Vec<_> = record.earlier.iter().map(|it| it.generation).collect();
+    let mut repaired_generations: Vec<_> =
+        record.earlier().predecessors().iter().map(|it| it.generation).collect();
     if plan.predates(Feature::Families) {
         repaired_generations.clear();
     }
-    let needs_ancestors = record.ancestors.is_some() || plan.has_undoing_rule(at);
+    let needs_ancestors = record.ancestors().is_some() || plan.has_undoing_rule(at);
     let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
     let first_generation =
-        record.first_generation.filter(|_| !plan.predates(Feature::AwaitedCompensations));
+        record.first_generation().filter(|_| !plan.predates(Feature::AwaitedCompensations));
     StartMessage {
         request,
         parent: Some(Parent { info, link }),

@@ -46,7 +46,7 @@ pub(super) fn add_or_keep(
 /// Fails if the inbox of an orchestration has no room for the event of a client.
 fn check_room(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> Result<(), Rejection> {
     let limit = plan.limits.waiting_events;
-    if InstanceSizes::exceeds(limit, u64::from(record.raised_events) + 1) {
+    if InstanceSizes::exceeds(limit, u64::from(record.events().unprocessed()) + 1) {
         return Err(Rejection::InboxFull { instance: at.instance.clone(), limit });
     }
     Ok(())

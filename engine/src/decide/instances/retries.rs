@@ -84,8 +84,7 @@ impl Plan<'_> {
             return AfterAttempt::Result;
         }
         let is_wanted = record.accepts(Request::Retry)
-            && item.first_number() >= record.retries_from
-            && !record.overtaken_tasks.contains(&task.task_id);
+            && record.retries().allow(item.first_number(), task.task_id);
         if !is_wanted {
             return AfterAttempt::EarlyFailure;
         }
@@ -118,10 +117,10 @@ impl Plan<'_> {
         let Some(task) = read::task(self.view, item) else { return };
         if !record.accepts(Request::Retry) {
             self.pass_failure_on(item.clone(), task, &mut record);
-        } else if record.unanswered_timer.is_some() {
+        } else if record.retries().await_turn() {
             self.hold_or_send(item.clone(), task, &record);
         } else {
-            let class = WorkClass::of_activity(&task, &record.tags);
+            let class = WorkClass::of_activity(&task, record.tags());
             self.emit(Effect::ActivityReady { item: item.clone(), class });
         }
     }
@@ -135,7 +134,7 @@ impl Plan<'_> {
     ) {
         self.clear_pause(&item, &task);
         self.push(Event::TaskClosed { item: item.clone() });
-        let is_held = record.unanswered_timer.is_some();
+        let is_held = record.retries().await_turn();
         task.retry.iter_mut().for_each(|retry| retry.is_held = is_held);
         if is_held {
             self.begin_backoff(&item, task, Retry::HOLD);
@@ -152,7 +151,7 @@ impl Plan<'_> {
         task: TaskRecord,
         record: &InstanceRecord,
     ) {
-        let class = WorkClass::of_activity(&task, &record.tags);
+        let class = WorkClass::of_activity(&task, record.tags());
         self.push(Event::TaskOpened { item: item.clone(), task: Box::new(task) });
         self.emit(Effect::ActivityReady { item, class });
     }
@@ -169,13 +168,13 @@ impl Plan<'_> {
     /// An activity in its pause gets its last failure now. An attempt that may be running still brings its own result: the code
     /// must not hear of a failure while the charge succeeds.
     pub(crate) fn end_retries(&mut self, at: &InstanceKey, record: &mut InstanceRecord, next: u64) {
-        if next <= record.retries_from {
+        if next <= record.retries().ended_below() {
             return;
         }
         let mut retried = read::retried_tasks(self.view, at, record);
         retried.retain(|(item, task)| item.first_number() < next && !task.has_ended_retries());
         if !self.predates(Feature::ServerRetries) || !retried.is_empty() {
-            record.retries_from = next;
+            record.retries_mut().end_below(next);
         }
         for (item, mut task) in retried {
             if read::is_paused(self.view, &item, &task) {
@@ -208,7 +207,7 @@ impl Plan<'_> {
     }
 }
 
-/// Returns [`InstanceRecord::overtaken_tasks`]: the activities without a result that were open when a kept timer has fired.
+/// Returns the task ids of the activities without a result that were open when a kept timer has fired.
 pub(crate) fn overtaken_before_repair(past: &History, rewrite: &Rewrite) -> Vec<i32> {
     let timers = past.steps.iter().filter(|it| it.kind == StepKind::Timer);
     let last_fired = timers.filter_map(|it| it.last).filter(|it| rewrite.keeps(*it)).max();

@@ -4,8 +4,8 @@
 //! worker has received the event, the same command starts the next run with this request.
 
 use bytes::Bytes;
+use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::continue_as_new::reserve_suspension;
 use super::raise_event::add_or_keep;
@@ -18,8 +18,8 @@ use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::keys::Raw;
 use crate::state::tables::{KEPT_EVENTS, TASKS};
 use crate::state::{
-    Backlog, InstanceKey, InstanceRecord, KeyRecord, Phase, Position, Request, Rerun, SkipReason,
-    Suspension,
+    Backlog, InstanceKey, InstanceRecord, KeyRecord, Origin, Phase, Position, Request, Rerun,
+    SkipReason, Suspension,
 };
 use crate::{Effect, Event, read};
 
@@ -74,9 +74,10 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
         (Some(start), ended) => {
             has_started = true;
             dropped_events = ended.as_ref().map_or(0, |it| undelivered_events(plan, &at, it));
-            let mut record = begin_run(plan, &at, ended, *start);
+            let mut record =
+                begin_run(plan, &at, ended, *start, Origin { start_hash, ..Default::default() });
             plan.add_to_inbox(&at, &mut record, event);
-            plan.write(&at, InstanceRecord { start_hash, ..record });
+            plan.write(&at, record);
         }
     }
     if let Some(key) = key {
@@ -99,11 +100,12 @@ fn begin_run(
     at: &InstanceKey,
     ended: Option<InstanceRecord>,
     start: wire::CreateInstanceRequest,
+    origin: Origin,
 ) -> InstanceRecord {
     // The activities that the last turn has scheduled are still executed (R4.26).
-    let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation)).rows(plan.view));
+    let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation())).rows(plan.view));
     let position = plan.next_position();
-    let record = next_run(plan, at, ended, start, position);
+    let record = next_run(plan, at, ended, start, origin, position);
     for (item, task) in tasks.into_iter().flatten() {
         plan.push(Event::TaskOpened { item, task: Box::new(task) });
     }
@@ -115,14 +117,16 @@ fn undelivered_events(plan: &Plan<'_>, at: &InstanceKey, ended: &InstanceRecord)
     if plan.predates(Feature::SeparateRuns) {
         return 0;
     }
-    let kept = (0..ended.kept_events).filter_map(|number| KEPT_EVENTS.get(plan.view, (at, number)));
+    let kept =
+        (0..ended.kept().count()).filter_map(|number| KEPT_EVENTS.get(plan.view, (at, number)));
     let external = kept.filter(|Raw(event)| EventCategory::of(event) == EventCategory::Raised);
-    ended.dropped_events.saturating_add(external.count() as u32)
+    ended.kept().dropped().saturating_add(external.count() as u32)
 }
 
 fn is_replaced(record: &InstanceRecord, start: &wire::CreateInstanceRequest) -> bool {
     let policy = start.orchestration_id_reuse_policy.as_ref();
-    let is_listed = policy.is_some_and(|it| it.replaceable_status.contains(&record.status));
+    let is_listed =
+        policy.is_some_and(|it| it.replaceable_status.contains(&record.status().into()));
     record.phase() == Phase::Completed || (record.is_terminal() && is_listed)
 }
 
@@ -177,7 +181,7 @@ impl NextRun {
             suspension: if plan.predates(Feature::SeparateRuns) {
                 None
             } else {
-                record.suspension.clone()
+                record.suspension().cloned()
             },
         })
     }
@@ -197,15 +201,18 @@ impl NextRun {
 
     pub(crate) fn start(self, plan: &mut Plan<'_>, at: &InstanceKey, completed: InstanceRecord) {
         plan.emit(Effect::InstanceChanged { at: at.clone(), status: completed.status() });
-        let mut record = InstanceRecord {
-            raised_events: self.events,
-            event_bytes: if plan.predates(Feature::Backlogs) { 0 } else { self.event_bytes },
-            backlog: (self.backlog.events > 0).then(|| Box::new(self.backlog)),
-            suspension: self.suspension,
-            ..next_run(plan, at, Some(completed), self.request, self.received)
-        };
-        if record.is_suspended() {
-            record.status = OrchestrationStatus::Suspended.into();
+        let mut record =
+            next_run(plan, at, Some(completed), self.request, Origin::default(), self.received);
+        let events = record.events_mut();
+        events.arrived(self.events);
+        if !plan.predates(Feature::Backlogs) {
+            events.count_bytes(self.event_bytes);
+        }
+        if self.backlog.events > 0 {
+            events.inherit_backlog(self.backlog);
+        }
+        if let Some(suspension) = self.suspension {
+            record.suspend(suspension);
             reserve_suspension(plan, &mut record, false);
         }
         plan.write(at, record);

@@ -17,10 +17,10 @@ use crate::state::{InstanceRecord, entity_id_length, excess_id_bytes};
 /// Updates the counters for an inbox event that a turn processes.
 pub(crate) fn count_processed_event(record: &mut InstanceRecord, event: &Bytes) {
     match EventCategory::of(event) {
-        EventCategory::Answer => record.pending = record.pending.saturating_sub(1),
-        EventCategory::Raised => record.raised_events = record.raised_events.saturating_sub(1),
-        EventCategory::Other if record.open_calls > 0 && is_call_result(event) => {
-            record.open_calls -= 1
+        EventCategory::Answer => record.steps_mut().answered(),
+        EventCategory::Raised => record.events_mut().taken(),
+        EventCategory::Other if record.steps().open_calls() > 0 && is_call_result(event) => {
+            record.steps_mut().call_answered()
         }
         EventCategory::Other => {}
     }
@@ -43,8 +43,8 @@ pub(crate) fn check(
     }
     let limits = &plan.limits;
     let started = sorted.actions.iter().filter(|(_, action)| returns_result(action)).count();
-    record.pending = record.pending.saturating_add(u32::try_from(started).unwrap_or(u32::MAX));
-    let (pending, limit) = (record.pending, limits.pending);
+    record.steps_mut().begun(u32::try_from(started).unwrap_or(u32::MAX));
+    let (pending, limit) = (record.steps().pending(), limits.pending);
     if InstanceSizes::exceeds(limit, pending.into()) {
         return Err(format!(
             "this orchestration waits for {pending} activities, timers and child orchestrations at once, \
@@ -52,7 +52,8 @@ pub(crate) fn check(
              them over child orchestrations"
         ));
     }
-    let events = u64::from(record.history_events) + (appended.len() + sorted.actions.len()) as u64;
+    let events =
+        u64::from(record.history().events()) + (appended.len() + sorted.actions.len()) as u64;
     let limit = limits.history_events;
     if InstanceSizes::exceeds(limit, events) {
         return Err(format!(
@@ -62,7 +63,7 @@ pub(crate) fn check(
     }
     let appended_bytes: usize = appended.iter().map(Bytes::len).sum();
     let action_bytes: usize = sorted.actions.iter().map(|(_, action)| event_size(action)).sum();
-    let bytes = record.history_bytes + (appended_bytes + action_bytes) as u64;
+    let bytes = record.history().bytes() + (appended_bytes + action_bytes) as u64;
     let limit = limits.history_bytes;
     if InstanceSizes::exceeds(limit, bytes) {
         let growth = match !plan.predates(Feature::HistoryGrowthInErrors) {

@@ -8,14 +8,14 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::command::{Restart, Start};
 use crate::decide::Plan;
-use crate::decide::endings::generation_end::Ending;
+
 use crate::decide::refusals::refusal;
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
 use crate::state::{
-    ActionKey, FORMAT, InstanceKey, InstanceRecord, Position, Request, Rerun, SkipReason,
-    TimerKind, TimerRecord,
+    EarlierExecutions, FORMAT, Identity, InstanceKey, InstanceRecord, NewGeneration, Origin,
+    Position, Request, Rerun, SkipReason, Successor, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Effect, read};
@@ -38,13 +38,15 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         request.execution_id.clone().filter(|id| command.is_repeatable && !id.is_empty());
     let start_id = start_id.map(String::from);
     // The client has given its start an id, so a repetition is certain.
-    if start_id.is_some() && existing.as_ref().is_some_and(|it| it.start_id == start_id) {
+    if start_id.is_some()
+        && existing.as_ref().is_some_and(|it| it.start_id() == start_id.as_deref())
+    {
         return Ok(Reply::Started { instance: at.instance });
     }
     // Without such an id, equal values are taken for a repetition, but only where the start would be refused.
     let start_hash = command.value_hash;
-    let is_repeated =
-        !start_hash.is_empty() && existing.as_ref().is_some_and(|it| it.start_hash == start_hash);
+    let is_repeated = !start_hash.is_empty()
+        && existing.as_ref().is_some_and(|it| *it.start_hash() == start_hash);
     let obstacle = existing.as_ref().and_then(|it| plan.obstacle(&at, it, Rerun::NewStart));
     let runs_once = obstacle == Some(SkipReason::RunsOnce);
     let may_be_own = command.is_retry && existing.as_ref().is_some_and(|it| is_new(plan, it));
@@ -68,10 +70,11 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         _ => {}
     }
     plan.after_accepted_termination(&at, existing, |plan, existing| {
-        let inherited = existing.map(|old| plan.end_generation(&at, old, &Ending::Replacement));
-        let mut record = with_histories(new_record(plan, &at, request, None), inherited);
+        let origin = Origin { start_id, start_hash, ..Default::default() };
+        let earlier = plan.make_way_for(&at, existing, Successor::Replacement);
+        let mut record = new_record(plan, &at, request, origin, earlier);
         plan.ask_handled_instance(&at, &mut record);
-        plan.write(&at, InstanceRecord { start_id, start_hash, ..record });
+        plan.write(&at, record);
     });
     Ok(Reply::Started { instance: at.instance })
 }
@@ -98,7 +101,7 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
 ///
 /// The answer to a start is lost, and the order has completed before gRPC repeats the call. A replacement would charge twice.
 fn is_new(plan: &Plan<'_>, record: &InstanceRecord) -> bool {
-    plan.stamp.now.saturating_sub(record.created) < RETRY_TIME
+    plan.stamp.now.saturating_sub(record.created()) < RETRY_TIME
 }
 
 /// Returns the request that starts an orchestration again. Only clients and their jobs restart orchestrations, so the
@@ -109,10 +112,10 @@ pub(crate) fn restart_request(
     record: &InstanceRecord,
 ) -> wire::CreateInstanceRequest {
     wire::CreateInstanceRequest {
-        name: record.name.clone(),
-        version: record.version.clone(),
+        name: record.name().to_owned(),
+        version: record.version().cloned(),
         input: read::input(plan.view, at, record),
-        tags: record.tags.clone(),
+        tags: record.tags().clone(),
         ..Default::default()
     }
 }
@@ -136,12 +139,12 @@ fn start_unless_active(
         message;
     let was_started_by = |old: &InstanceRecord, generations: &[u64]| {
         old.parent_instance() == parent.as_ref().map(Parent::instance)
-            && old.link.is_some_and(|link| generations.contains(&link.generation))
+            && old.parent().is_some_and(|it| generations.contains(&it.link.generation))
     };
     let is_repeated = |old: &InstanceRecord| was_started_by(old, &repaired_generations);
     let is_of_earlier_round = |old: &InstanceRecord| {
         old.parent_instance() == parent.as_ref().map(Parent::instance)
-            && old.link.is_some_and(|link| (1..=link.generation).contains(&first_generation))
+            && old.parent().is_some_and(|it| (1..=it.link.generation).contains(&first_generation))
     };
     if let Some(old) = &existing {
         let rerun = match &parent {
@@ -159,20 +162,14 @@ fn start_unless_active(
             return;
         }
     }
-    let inherited = existing.map(|old| {
-        let ending = if is_repeated(&old) { Ending::RepeatedChild } else { Ending::Replacement };
-        plan.end_generation(at, old, &ending)
-    });
-    let record = with_histories(new_record(plan, at, request, parent), inherited);
-    plan.write(at, InstanceRecord { ancestors, ..record });
-}
-
-/// Lets a new record list the histories that [`Plan::end_generation`] has kept of its predecessor.
-fn with_histories(record: InstanceRecord, inherited: Option<InstanceRecord>) -> InstanceRecord {
-    let Some(InstanceRecord { earlier, kept_generations, replaced_runs, .. }) = inherited else {
-        return record;
+    let successor = match existing.as_ref().is_some_and(is_repeated) {
+        true => Successor::RepeatedChild,
+        false => Successor::Replacement,
     };
-    InstanceRecord { earlier, kept_generations, replaced_runs, ..record }
+    let earlier = plan.make_way_for(at, existing, successor);
+    let origin = Origin { parent, ancestors, ..Default::default() };
+    let record = new_record(plan, at, request, origin, earlier);
+    plan.write(at, record);
 }
 
 /// Returns the failure for a parent, if its child cannot replace `old`.
@@ -205,10 +202,11 @@ pub(crate) fn next_run(
     at: &InstanceKey,
     ended: Option<InstanceRecord>,
     request: wire::CreateInstanceRequest,
+    origin: Origin,
     position: Position,
 ) -> InstanceRecord {
-    let inherited = ended.map(|old| plan.end_generation(at, old, &Ending::NextRun));
-    with_histories(new_record_at(plan, at, request, None, position), inherited)
+    let earlier = plan.make_way_for(at, ended, Successor::NextRun);
+    new_record_at(plan, at, request, origin, earlier, position)
 }
 
 /// Starts the orchestration of a schedule's run. The run replaces no instance, so that a planned time runs only once.
@@ -216,8 +214,9 @@ pub(crate) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRun
     if read::head(plan.view, at).is_some() {
         return plan.report_run_end(at.hub, Some(&message.run), None);
     }
-    let record = new_record(plan, at, message.request, None);
-    plan.write(at, InstanceRecord { run: Some(Box::new(message.run)), ..record });
+    let origin = Origin { run: Some(Box::new(message.run)), ..Default::default() };
+    let record = new_record(plan, at, message.request, origin, EarlierExecutions::default());
+    plan.write(at, record);
 }
 
 /// Creates an orchestration. It replaces the orchestration `existing`, if there is one.
@@ -228,12 +227,14 @@ pub(crate) fn create(
     request: wire::CreateInstanceRequest,
     parent: Option<Parent>,
 ) {
-    let inherited = existing.map(|old| plan.end_generation(at, old.clone(), &Ending::Replacement));
-    let mut record = with_histories(new_record(plan, at, request, parent), inherited);
-    if let Some(old) = existing.filter(|it| plan.is_undoing(at, it)) {
-        // The ancestors mark it as a part of an undoing. A child leaves its handler, so no waiver would reach it.
-        record.ancestors.clone_from(&old.ancestors);
-        record.is_outdated = old.is_outdated || !old.is_handler();
+    // The ancestors mark it as a part of a compensation. A child leaves its handler, so no waiver would reach it.
+    let compensation = existing.filter(|it| plan.is_undoing(at, it));
+    let ancestors = compensation.and_then(InstanceRecord::ancestors).cloned().map(Box::new);
+    let origin = Origin { parent, ancestors, ..Default::default() };
+    let earlier = plan.make_way_for(at, existing.cloned(), Successor::Replacement);
+    let mut record = new_record(plan, at, request, origin, earlier);
+    if compensation.is_some_and(|old| old.is_outdated() || !old.is_handler()) {
+        record.outdate();
     }
     plan.ask_handled_instance(at, &mut record);
     plan.write(at, record);
@@ -244,20 +245,21 @@ fn new_record(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     request: wire::CreateInstanceRequest,
-    parent: Option<Parent>,
+    origin: Origin,
+    earlier: EarlierExecutions,
 ) -> InstanceRecord {
     let position = plan.next_position();
-    new_record_at(plan, at, request, parent, position)
+    new_record_at(plan, at, request, origin, earlier, position)
 }
 
 fn new_record_at(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     request: wire::CreateInstanceRequest,
-    parent: Option<Parent>,
+    origin: Origin,
+    earlier: EarlierExecutions,
     position: Position,
 ) -> InstanceRecord {
-    let (parent, link) = parent.map(|Parent { info, link }| (info, link)).unzip();
     let now = plan.stamp.now;
     let execution_id = match request.execution_id {
         Some(id) if !id.is_empty() => id.into(),
@@ -267,29 +269,22 @@ fn new_record_at(
     let requested = request.scheduled_start_timestamp.filter(|start| nanos(start) != 0);
     let due = requested.as_ref().map(nanos).filter(|due| *due > plan.clock);
 
-    let mut record = InstanceRecord {
-        format: FORMAT,
+    let handler_of = plan.handled_instance(at, &request.tags);
+    let identity = Identity {
         name: request.name,
         version: request.version,
-        status: OrchestrationStatus::Pending.into(),
-        created: now,
-        updated: now,
-        execution_id,
-        generation: plan.new_generation(),
-        scheduled_start: requested,
-        start_timer: due.map(|_| 0),
-        next_number: u64::from(due.is_some()),
         tags: request.tags,
+        created: now,
+        scheduled_start: requested,
         parent_trace: request.parent_trace_context,
-        parent,
-        link,
-        ..Default::default()
+        origin,
     };
-    record.handler_of = plan.handled_instance(at, &record);
-    record.deadline = plan.new_deadline(at, &record, due.unwrap_or(plan.clock));
+    let first = NewGeneration { number: plan.new_generation(), execution_id, now };
+    let mut record = InstanceRecord::new(identity, handler_of, earlier, first);
+    record.limit_time(plan.new_deadline(at, &record, due.unwrap_or(plan.clock)));
     plan.report_handler_status(at, &record, OrchestrationStatus::Running);
     if let Some(due) = due {
-        let item = ActionKey { at: at.clone(), generation: record.generation, number: 0 };
+        let item = record.await_start_time(at);
         let kind = TimerKind::Start.into();
         plan.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
     }
@@ -318,14 +313,14 @@ fn execution_started(
     input: Option<Text>,
 ) -> Bytes {
     let started = wire::ExecutionStartedEvent {
-        name: record.name.clone(),
-        version: record.version.clone(),
+        name: record.name().to_owned(),
+        version: record.version().cloned(),
         input,
         orchestration_instance: Some(orchestration_instance(at, record)),
-        parent_instance: record.parent.clone(),
-        scheduled_start_timestamp: record.scheduled_start,
-        parent_trace_context: record.parent_trace.clone(),
-        tags: record.tags.clone(),
+        parent_instance: record.parent().map(|it| it.info.clone()),
+        scheduled_start_timestamp: record.scheduled_start(),
+        parent_trace_context: record.parent_trace().cloned(),
+        tags: record.tags().clone(),
         ..Default::default()
     };
     history(START_ID, now, EventType::ExecutionStarted(started))
@@ -337,7 +332,7 @@ pub(crate) fn orchestration_instance(
 ) -> wire::OrchestrationInstance {
     wire::OrchestrationInstance {
         instance_id: at.instance.clone(),
-        execution_id: Some(record.execution_id.as_str().into()),
+        execution_id: Some(record.execution_id().into()),
     }
 }
 

@@ -8,8 +8,8 @@
 //! contains this event and then all events that had to wait.
 
 use bytes::Bytes;
+use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::command::{Resume, Suspend};
 use crate::decide::Plan;
@@ -27,9 +27,8 @@ pub(crate) fn suspend(plan: &mut Plan<'_>, command: Suspend) -> CommandResult {
     }
     let event = EventType::ExecutionSuspended(wire::ExecutionSuspendedEvent { input: reason });
     let position = plan.next_position();
-    record.status = OrchestrationStatus::Suspended.into();
-    record.updated = plan.stamp.now;
-    record.suspension = Some(Suspension {
+    record.touch(plan.stamp.now);
+    record.suspend(Suspension {
         sequence: position.sequence,
         sub: position.sub,
         recorded: false,
@@ -48,12 +47,9 @@ pub(crate) fn resume(plan: &mut Plan<'_>, command: Resume) -> CommandResult {
     if !record.accepts(Request::Resume) {
         return Ok(Reply::Done);
     }
-    let Some(suspension) = record.suspension.take() else { return Ok(Reply::Done) };
+    let Some(suspension) = record.resume() else { return Ok(Reply::Done) };
 
-    record.status =
-        if record.has_run { OrchestrationStatus::Running } else { OrchestrationStatus::Pending }
-            .into();
-    record.updated = plan.stamp.now;
+    record.touch(plan.stamp.now);
     if !suspension.recorded {
         let position = suspension.position();
         plan.insert_into_inbox(&at, &mut record, position, suspension.event.clone());
@@ -78,6 +74,6 @@ pub(super) fn unrecorded_events(
                 Some(EventType::ExecutionSuspended(_) | EventType::ExecutionResumed(_))
             )
         });
-    let current = record.suspension.as_ref().filter(|it| !it.recorded);
+    let current = record.suspension().filter(|it| !it.recorded);
     queued.chain(current.map(|it| it.event.clone())).collect()
 }

@@ -42,15 +42,18 @@ impl Plan<'_> {
         timer: &TimerRecord,
     ) -> bool {
         // The timer itself is a pending step.
-        if record.pending <= 1 || TASKS.with((at, record.generation)).is_empty(self.view) {
+        if record.steps().pending() <= 1
+            || TASKS.with((at, record.generation())).is_empty(self.view)
+        {
             return false;
         }
         // The backlog waits for the activity, so the activity must not wait for this timer.
         if backlog::delays(self.view, at, record, timer) {
             return false;
         }
-        let ends_below = if timer.later_steps > 0 { timer.later_steps } else { record.next_number };
-        record.unanswered_timer = record.unanswered_timer.max(Some(ends_below));
+        let ends_below =
+            if timer.later_steps > 0 { timer.later_steps } else { record.next_number() };
+        record.retries_mut().timer_fired(ends_below);
         true
     }
 }
@@ -63,17 +66,18 @@ impl TurnCommit {
         let TurnCommit { at, record, reaction, .. } = self;
         // The first event is `orchestratorStarted`.
         let events = &self.appended[1..received];
-        let overtaken = overtaken_by_timer(events, first_step, record.next_number);
+        let overtaken = overtaken_by_timer(events, first_step, record.next_number());
         // Without a new action, the steps of the turn are those that a repair repeats. They are as old as the others.
         if *reaction != Reaction::NewAction && (overtaken.is_some() || self.repair.is_overtaken) {
-            record.overtaken_below = record.next_number;
+            let next = record.next_number();
+            record.retries_mut().overtaken(next);
         }
         let mut ends_below = match reaction {
             Reaction::None => 0,
-            Reaction::Unclear => record.overtaken_below,
-            Reaction::NewAction => record.overtaken_below.max(overtaken.unwrap_or(0)),
+            Reaction::Unclear => record.retries().overtaken_below(),
+            Reaction::NewAction => record.retries().overtaken_below().max(overtaken.unwrap_or(0)),
         };
-        let held = record.unanswered_timer.filter(|_| overtaken.is_some());
+        let held = record.retries().unanswered_timer().filter(|_| overtaken.is_some());
         ends_below = ends_below.max(held.unwrap_or(0));
         plan.end_retries(at, record, ends_below);
 
@@ -82,7 +86,7 @@ impl TurnCommit {
                 .take_while(|(it, _)| !it.is_in_backlog())
         };
         if held.is_some() && !waiting().any(|(_, event)| is_fired_timer(&event)) {
-            record.unanswered_timer = None;
+            record.retries_mut().timer_answered();
             send_held_attempts(plan, at, record);
         }
     }
@@ -92,7 +96,7 @@ fn send_held_attempts(plan: &mut Plan<'_>, at: &InstanceKey, record: &InstanceRe
     for (item, task) in read::retried_tasks(plan.view, at, record) {
         let is_held = task.retry.as_ref().is_some_and(|it| it.is_held);
         if is_held
-            && item.first_number() >= record.retries_from
+            && item.first_number() >= record.retries().ended_below()
             && read::is_paused(plan.view, &item, &task)
         {
             plan.hold_or_send(item, task, record);

@@ -48,7 +48,7 @@ fn hold_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
         let Some(timer) = timer else { continue };
         let record = changed.get(&item.at).cloned().or_else(|| read::head(plan.view, &item.at));
         if let Some(mut record) =
-            record.filter(|it| it.generation == item.generation && !it.is_terminal())
+            record.filter(|it| it.generation() == item.generation && !it.is_terminal())
             && plan.hold_retries(&item.at, &mut record, &timer)
         {
             changed.insert(item.at.clone(), record);
@@ -102,17 +102,17 @@ fn fire_all(plan: &mut Plan<'_>, command: FireTimers, due: Vec<(i64, ActionKey)>
 fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
     let Some(timer) = TIMERS.get(plan.view, item) else { return };
     // A timer of an earlier generation has no effect (R4.48).
-    if record.generation != item.generation || record.is_terminal() {
+    if record.generation() != item.generation || record.is_terminal() {
         return;
     }
     match timer.kind() {
         // `fire_timers` itself handles the timers of entities and task hubs.
         TimerKind::Signal | TimerKind::Forget => {}
         TimerKind::Start => {
-            record.start_timer = None;
+            record.end_wait_for_start();
             // The first turn must not begin before the scheduled start (R4.14), even if the clock of the next leader
             // is behind.
-            record.clock = record.clock.max(plan.clock - 1);
+            record.advance_clock(plan.clock - 1);
             plan.emit(Effect::turn_ready(&item.at, &record));
             plan.write(&item.at, record);
         }

@@ -42,15 +42,13 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     };
     turn.id_limit = plan.id_limit(command.id_length, command.names_id_setting);
     turn.merges_history = command.merges_history;
-    turn.record.keeps_activities = command.keeps_activities;
+
     turn.inherits_tags = command.inherits_tags;
     turn.resends_events = command.resends_events;
     turn.kept_generations = command.kept_generations;
     turn.next_custom_status = command.next_custom_status;
-    let inherited = turn.record.next_custom_status.take();
-    let custom_status = command.custom_status.or(inherited).filter(|text| !text.is_empty());
-    let has_new_status = custom_status != turn.record.custom_status;
-    turn.record.reports_ends = command.reports_ends;
+    turn.record.note_worker(command.reports_ends, command.keeps_activities);
+    let has_new_status = turn.record.report_custom_status(command.custom_status);
     turn.reaction = match () {
         () if !command.actions.is_empty() => Reaction::NewAction,
         () if has_new_status || !command.reports_ends => Reaction::Unclear,
@@ -60,12 +58,12 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
         // The first event is `orchestratorStarted`.
         backlog::note_reaction(&mut turn.record, &turn.appended[1..]);
     }
-    turn.record.custom_status = custom_status;
+
     // If the worker returns no tracing span, the instance record keeps the previous one (R6.6).
     if let Some(span) =
         command.span.filter(|span| span.span_id.as_ref().is_some_and(|id| !id.is_empty()))
     {
-        turn.record.span = Some(span);
+        turn.record.continue_span(span);
     }
     let entity_ids = plan.entity_id_limit(turn.id_limit);
     let sorted = actions::sort(command.actions)
@@ -140,7 +138,7 @@ impl TurnCommit {
         if let Some(processed) = processed {
             // `processed` counts only events that the worker received, so it does not include a hidden
             // `executionRewound` event.
-            waiting.truncate(processed as usize + usize::from(record.rewinding));
+            waiting.truncate(processed as usize + usize::from(record.repair().is_rewinding()));
         }
         let mut appended = Vec::with_capacity(waiting.len() + 4);
         appended.push(orchestrator_started(id.clock));
@@ -148,22 +146,20 @@ impl TurnCommit {
         for (position, event) in waiting {
             plan.push(Event::EventTaken { at: at.clone(), position });
             sizes::count_processed_event(&mut record, &event);
-            if record.rewinding && read::is_rewound(&event) {
-                record.rewinding = false;
-                record.hidden.push(record.history_events + appended.len() as u32);
+            if record.repair().is_rewinding() && read::is_rewound(&event) {
+                record.repair_mut().end_rewinding();
+                record.history_mut().hide_next(appended.len());
             }
             appended.push(without_start(&event).unwrap_or(event));
         }
-        if record.is_terminating() {
-            // If the termination also applies to the children, they are terminated when this orchestration ends
-            // (R2.51).
-            record.termination_cascade = cascade_in(&appended).or(record.termination_cascade);
+        if record.is_terminating()
+            && let Some(cascade) = cascade_in(&appended)
+        {
+            // The children are terminated when this orchestration ends (R2.51).
+            record.cascade_termination(Some(cascade));
         }
         let now = plan.stamp.now.max(id.clock);
-        record.clock = id.clock;
-        record.updated = now;
-        record.has_run = true;
-        record.hold = None;
+        record.begin_turn(id.clock, now);
         Ok(Some(TurnCommit {
             at,
             record,
@@ -181,8 +177,8 @@ impl TurnCommit {
         mut record: InstanceRecord,
         now: i64,
     ) -> TurnCommit {
-        record.updated = now.max(record.updated);
-        TurnCommit { at, now: record.updated, record, ..Default::default() }
+        record.touch(now.max(record.updated()));
+        TurnCommit { at, now: record.updated(), record, ..Default::default() }
     }
 
     /// Terminates an orchestration immediately, in a turn without a worker.
@@ -192,19 +188,19 @@ impl TurnCommit {
         mut record: InstanceRecord,
         event: wire::ExecutionTerminatedEvent,
     ) {
-        let clock = plan.stamp.now.max(record.clock.saturating_add(1));
+        let clock = plan.stamp.now.max(record.clock().saturating_add(1));
         let mut appended = vec![orchestrator_started(clock)];
-        if record.history_events == 0 {
+        if record.history().events() == 0 {
             // Each history contains `executionStarted` (R3.25).
             appended.extend(read::first_event(plan.view, &at));
         }
         // The repair has removed steps from the history. Without its event, a handler would trust the remaining ones.
-        if record.rewinding
+        if record.repair().is_rewinding()
             && !plan.predates(Feature::RepairTurns)
             && let Some((_, rewound)) =
                 read::inbox_one_by_one(plan.view, &at, None).find(|(_, it)| read::is_rewound(it))
         {
-            record.hidden.push(record.history_events + appended.len() as u32);
+            record.history_mut().hide_next(appended.len());
             appended.push(rewound);
         }
         if !plan.predates(Feature::ResetsToEnd) {
@@ -216,12 +212,9 @@ impl TurnCommit {
             failure_details: None,
         };
         appended.push(history(NO_ID, clock, EventType::ExecutionTerminated(event)));
-        record.clock = clock;
-        record.updated = clock;
-        record.has_run = true;
-        record.hold = None;
-        record.start_timer = None;
-        record.rewinding = false;
+        record.begin_turn(clock, clock);
+        record.end_wait_for_start();
+        record.repair_mut().end_rewinding();
         let turn = TurnCommit { at, record, appended, now: clock, ..Default::default() };
         turn.end(plan, NO_ID, end);
     }
@@ -232,13 +225,13 @@ impl TurnCommit {
         match self.apply_termination(plan, answer) {
             Ok(sorted) => {
                 let ends = sorted.outcome.is_some();
-                let (received, first_step) = (self.appended.len(), self.record.next_number);
+                let (received, first_step) = (self.appended.len(), self.record.next_number());
                 self.classify_timers(plan, &sorted);
                 for (id, action) in sorted.actions {
                     self.apply_action(plan, id, action, ends);
                     self.mark_repeated_request(id);
                 }
-                self.record.renewed_timers.clear();
+                self.record.repair_mut().timers_created();
                 self.finish_repair(plan);
                 if !ends {
                     self.decide_retries(plan, received, first_step);
@@ -251,11 +244,11 @@ impl TurnCommit {
 
     fn decide_retries(&mut self, plan: &mut Plan<'_>, received: usize, first_step: u64) {
         // A command can state a lower command set than the one that has held the retries.
-        if !plan.predates(Feature::TimerAnswers) || self.record.unanswered_timer.is_some() {
+        if !plan.predates(Feature::TimerAnswers) || self.record.retries().await_turn() {
             return self.answer_timers(plan, received, first_step);
         }
         let events = &self.appended[1..received];
-        if let Some(next) = overtaken_by_timer(events, first_step, self.record.next_number) {
+        if let Some(next) = overtaken_by_timer(events, first_step, self.record.next_number()) {
             plan.end_retries(&self.at, &mut self.record, next);
         }
     }
@@ -268,7 +261,7 @@ impl TurnCommit {
         if sorted.actions.iter().all(|(_, action)| matches!(action, Action::CreateTimer(_))) {
             self.pauses_for_retry = self.appended.iter().any(|event| is_failed_step(event));
         } else {
-            self.limited_steps = self.record.next_number + 1;
+            self.limited_steps = self.record.next_number() + 1;
         }
     }
 
@@ -294,7 +287,7 @@ impl TurnCommit {
         action: wire::ScheduleTaskAction,
     ) {
         let trace =
-            action.parent_trace_context.as_ref().or(self.record.parent_trace.as_ref()).cloned();
+            action.parent_trace_context.as_ref().or_else(|| self.record.parent_trace()).cloned();
         let item = self.record.next_key(&self.at);
         let filter_version = match &action.version {
             Some(version) => version.as_str(),
@@ -320,7 +313,7 @@ impl TurnCommit {
             input: action.input,
             trace,
             tags: action.tags,
-            execution_id: self.record.execution_id.clone(),
+            execution_id: self.record.execution_id().to_owned(),
             filter_version,
             scheduled: self.now,
             ..Default::default()
@@ -331,7 +324,7 @@ impl TurnCommit {
     fn create_timer(&mut self, id: i32, action: wire::CreateTimerAction, ends: bool) {
         let mut fire_at = action.fire_at;
         if let Some(earliest) =
-            self.record.renewed_timers.get(&id).map(|it| self.record.clock.saturating_add(*it))
+            self.record.repair().renewed_time(id).map(|it| self.record.clock().saturating_add(it))
             && fire_at.is_some_and(|due| nanos(&due) < earliest)
         {
             fire_at = Some(timestamp(earliest));
@@ -388,25 +381,25 @@ impl TurnCommit {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
         let later_steps =
-            if !plan.predates(Feature::TimerAnswers) { self.record.next_number } else { 0 };
+            if !plan.predates(Feature::TimerAnswers) { self.record.next_number() } else { 0 };
         for (item, timer) in std::mem::take(&mut self.timers) {
             plan.store_timer(item, TimerRecord { later_steps, ..timer });
         }
         for (item, child) in std::mem::take(&mut self.children) {
             plan.push(Event::ChildWritten { item, child });
         }
-        if self.record.repair_turn.is_none() {
+        if !self.record.awaits_repair_turn() {
             plan.send_deferred_messages(&self.at, &mut self.record, false);
         }
         let remaining = read::first_position(plan.view, &self.at, self.processed);
-        if !self.record.is_suspended() {
-            self.record.status = OrchestrationStatus::Running.into();
-        }
+        self.record.begin_running();
         plan.record_suspension(&self.at, &mut self.record, remaining);
         if remaining.is_some() {
             plan.emit(Effect::turn_ready(&self.at, &self.record));
         }
-        self.record.terminating |= self.terminates_self;
+        if self.terminates_self {
+            self.record.begin_terminating();
+        }
         for event in self.results.into_iter().chain(self.to_self) {
             plan.add_to_inbox(&self.at, &mut self.record, event);
         }
@@ -425,32 +418,32 @@ impl TurnCommit {
         // Other statuses keep their rows, because reads look for the cause of the end in the last turn.
         if self.merges_history
             && status == OrchestrationStatus::Completed
-            && self.record.last_chunk > 0
-            && self.record.history_bytes <= MERGED_HISTORY_BYTES
+            && self.record.history().last_chunk() > 0
+            && self.record.history().bytes() <= MERGED_HISTORY_BYTES
         {
-            self.record.last_chunk = 0;
+            self.record.history_mut().rows_merged();
             plan.push(Event::HistoryMerged {
                 at: self.at.clone(),
-                generation: self.record.generation,
+                generation: self.record.generation(),
             });
         }
         let mut next_run = self.next_run(plan, status);
         self.close_inbox(plan, status, next_run.as_mut());
         let ending = Ending::Result { end: &end, time: self.now, new_children: &self.children };
-        let record = plan.end_generation(&self.at, self.record, &ending);
+        plan.end_generation(&self.at, &mut self.record, &ending);
         if let Some(next_run) = next_run {
-            return next_run.start(plan, &self.at, record);
+            return next_run.start(plan, &self.at, self.record);
         }
         for (item, child) in self.children {
             plan.push(Event::ChildWritten { item, child });
         }
-        plan.write(&self.at, record);
+        plan.write(&self.at, self.record);
     }
 
     /// Only a completion has a next run, and not after a request to terminate.
     fn next_run(&self, plan: &Plan<'_>, status: OrchestrationStatus) -> Option<NextRun> {
         let may_follow = status == OrchestrationStatus::Completed && !self.record.is_terminating();
-        if !may_follow || self.record.raised_events == 0 {
+        if !may_follow || self.record.events().unprocessed() == 0 {
             return None;
         }
         NextRun::find(plan, &self.at, &self.record, self.received?)
@@ -470,21 +463,21 @@ impl TurnCommit {
         }
         // Before an undoing, the inbox was closed once, and a result may not have fitted.
         if !self.record.awaits_handler() {
-            self.record.keeps_results = status != OrchestrationStatus::Completed;
+            self.record.kept_mut().inbox_closed(status != OrchestrationStatus::Completed);
         }
         for (position, event) in read::inbox_one_by_one(view, &at, self.processed) {
             if next_run.as_mut().is_some_and(|run| run.takes(position, &event)) {
                 continue;
             }
             plan.push(Event::EventTaken { at: at.clone(), position });
-            if self.record.is_terminating() && self.record.termination_cascade.is_none() {
-                self.record.termination_cascade = cascade_in([&event]);
+            if self.record.is_terminating() && !self.record.has_termination_cascade() {
+                self.record.cascade_termination(cascade_in([&event]));
             }
             plan.keep_event(&at, &mut self.record, event);
         }
         for event in self.results.drain(..).chain(self.to_self.drain(..)) {
             plan.keep_event(&at, &mut self.record, event);
         }
-        self.record.next_attempts.clear();
+        self.record.interventions_mut().drop_next_attempts();
     }
 }

@@ -24,7 +24,7 @@ use super::turn::TurnCommit;
 use crate::command::Feature;
 use crate::decide::Plan;
 use crate::event::{EventCategory, event_type};
-use crate::{InstanceRecord, read};
+use crate::read;
 
 impl TurnCommit {
     /// Returns the carried-over events and the messages to the own instance, in the order of the next inbox.
@@ -34,7 +34,8 @@ impl TurnCommit {
         mut carried: Vec<Bytes>,
     ) -> Vec<Bytes> {
         if carried.len() > 1 && !plan.predates(Feature::EventOrder) {
-            let InstanceRecord { generation, history_events, .. } = self.record;
+            let (generation, history_events) =
+                (self.record.generation(), self.record.history().events());
             // Most turns have received all their unread events themselves, and then need no read of the history.
             let history =
                 iter::once_with(|| read::events(plan.view, &self.at, generation, history_events));

@@ -8,7 +8,7 @@ use durahub_proto::{Text, wire};
 
 use super::instances::start;
 use super::repairs::repair;
-use super::repairs::repair::RepairRequest;
+use super::repairs::repair::{Goal, RepairRequest};
 use super::{Plan, decide};
 use crate::command::{
     AdvanceJob, Cancel, CreateJob, Feature, RaiseEvent, Restart, Resume, Rewind, SetJobState,
@@ -99,7 +99,7 @@ pub(crate) fn advance_job(plan: &mut Plan<'_>, command: &AdvanceJob) -> CommandR
                     .push(SkippedInstance { instance: at.instance, reason: reason.into() });
             }
         }
-        bytes += record.history_bytes;
+        bytes += record.history().bytes();
         if bytes >= HISTORY_BYTES {
             progress.cursor = Some(target.clone());
             break;
@@ -135,12 +135,12 @@ fn check_target(
             return Err(SkipReason::NeedsHandler);
         }
     }
-    if (record.handler_of.is_some() && is_cancel)
-        || (action.skips_undoing(filter, &record.name) && plan.is_undoing(at, record))
+    if (record.handler_of().is_some() && is_cancel)
+        || (action.skips_undoing(filter, record.name()) && plan.is_undoing(at, record))
     {
         return Err(SkipReason::Handler);
     }
-    if record.parent.is_some() && action.skips_children(filter) {
+    if record.parent().is_some() && action.skips_children(filter) {
         return Err(SkipReason::Child);
     }
     if let Some(refused) = step.refused.iter().find(|it| it.instance == at.instance) {
@@ -197,7 +197,7 @@ fn apply_action(
                 .then(|| StepRef { number: None, name: step.spec.step.clone() });
             let options = step.spec.options.as_ref();
             let request =
-                RepairRequest { step: to.as_ref(), reason, options, ..Default::default() };
+                RepairRequest { goal: Goal::of(to.as_ref()), reason, options, completes: None };
             return repair::apply(plan, at, record.clone(), request);
         }
         JobAction::Reset | JobAction::Repair => return Err(SkipReason::WrongStatus),

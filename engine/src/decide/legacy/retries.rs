@@ -17,16 +17,17 @@ pub(crate) fn end_retries_before_timers(plan: &mut Plan<'_>, due: &[(i64, Action
     let mut has_changed = false;
     for (at, generation) in BTreeSet::from_iter(timers.map(|it| (&it.at, it.generation))) {
         // The timer itself is a pending step.
-        let Some(mut record) = read::active(view, at, generation).filter(|it| it.pending > 1)
+        let Some(mut record) =
+            read::active(view, at, generation).filter(|it| it.steps().pending() > 1)
         else {
             continue;
         };
         if TASKS.with((at, generation)).is_empty(view) {
             continue;
         }
-        let (old, next) = (record.retries_from, record.next_number);
+        let (old, next) = (record.retries().ended_below(), record.next_number());
         plan.end_retries(at, &mut record, next);
-        if record.retries_from != old {
+        if record.retries().ended_below() != old {
             plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
             has_changed = true;
         }

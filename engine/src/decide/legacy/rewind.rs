@@ -10,7 +10,7 @@ use crate::command::Rewind;
 use crate::decide::Plan;
 use crate::decide::entities::entity_calls;
 use crate::decide::instances::outgoing::start_child;
-use crate::decide::instances::start::{create, new_execution_id, start_by_message};
+use crate::decide::instances::start::{create, start_by_message};
 use crate::decide::repairs::new_history::{ExecutionIds, append_all};
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -29,7 +29,7 @@ pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
         return Err(Rejection::NotFailed { instance: at.instance });
     }
     // Only a node that has not yet learned the cluster's command set sends this command for such an orchestration.
-    if record.keeps_results || record.kept_events > 0 {
+    if record.kept().keeps_results() || record.kept().count() > 0 {
         return Err(Rejection::InstanceChanged { instance: at.instance });
     }
     if failed_in_critical_section(plan, &at, &record) {
@@ -41,7 +41,7 @@ pub(crate) fn rewind(plan: &mut Plan<'_>, command: Rewind) -> CommandResult {
 
 /// Whether an orchestration failed inside a critical section. Its locks were released at that time (R2.65).
 fn failed_in_critical_section(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> bool {
-    let events = read::events(plan.view, at, record.generation, record.history_events);
+    let events = read::events(plan.view, at, record.generation(), record.history().events());
     entity_calls::ends_in_critical_section(events)
 }
 
@@ -72,8 +72,7 @@ pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
             create(plan, at, Some(&record), start.request, start.parent);
         }
         status => {
-            let Parent { info, link } = parent.clone();
-            (record.parent, record.link) = (Some(info), Some(link));
+            record.follow_parent(parent.clone());
             if status == OrchestrationStatus::Completed
                 && let Some(end) = read::completion(plan.view, at, &record)
             {
@@ -88,46 +87,30 @@ pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
 fn begin_rewound_generation(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
-    old: InstanceRecord,
+    mut old: InstanceRecord,
     reason: Option<Text>,
     parent: Option<Parent>,
 ) {
-    let execution = new_execution_id(plan.stamp.seed);
-    let events = read::events(plan.view, at, old.generation, old.history_events);
-    let children = read::children(plan.view, at, old.generation);
+    let next = plan.next_generation(plan.stamp.now);
+    let events = read::events(plan.view, at, old.generation(), old.history().events());
+    let children = read::children(plan.view, at, old.generation());
     let parent_execution = parent.as_ref().and_then(|parent| {
         let instance = parent.info.orchestration_instance.as_ref()?;
         instance.execution_id.clone()
     });
-    let names =
-        ExecutionIds { execution: &execution, parent: parent_execution.as_ref().map(Text::as_str) };
+    let names = ExecutionIds {
+        execution: &next.execution_id,
+        parent: parent_execution.as_ref().map(Text::as_str),
+    };
     let Rewritten { events, hidden, children, timers, is_due } = rewrite(&events, children, &names);
 
     plan.discard(at, &old);
-    let (info, link) = match parent {
-        Some(Parent { info, link }) => (Some(info), Some(link)),
-        None => (old.parent.clone(), old.link),
-    };
-    let mut record = InstanceRecord {
-        status: OrchestrationStatus::Running.into(),
-        updated: plan.stamp.now,
-        completed: None,
-        execution_id: execution.clone(),
-        generation: plan.new_generation(),
-        first_generation: read::first_generation(plan.view, at, &old),
-        parent: info,
-        link,
-        history_events: 0,
-        history_bytes: 0,
-        last_chunk: 0,
-        // The new generation gets its own tracing span (R6.8).
-        span: None,
-        hidden,
-        rewinding: is_due,
-        raised_events: 0,
-        pending: (children.len() + timers.len()) as u32,
-        ..old
-    };
+    old.note_first_generation(read::first_generation(plan.view, at, &old));
+    let mut record =
+        old.rewound_by_old_command(next, hidden, (children.len() + timers.len()) as u32);
+    if let Some(parent) = parent {
+        record.follow_parent(parent);
+    }
     append_all(plan, at, &mut record, events);
     for (item, child, start_event) in children {
         move_child(plan, at, &record, (item, child), start_event, reason.as_ref());
@@ -147,11 +130,12 @@ fn begin_rewound_generation(
     };
     let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
     if is_due {
+        record.repair_mut().begin_rewinding();
         plan.add_to_inbox(at, &mut record, rewound);
     } else {
         // If the orchestration only waits for its children, it needs no turn (R4.80). Therefore `executionRewound` goes
         // directly into the history and not into the inbox.
-        record.hidden.push(record.history_events);
+        record.history_mut().hide_next(0);
         plan.append(at, &mut record, vec![rewound]);
     }
     plan.write(at, record);
@@ -168,7 +152,7 @@ fn move_child(
     reason: Option<&Text>,
 ) {
     let old_link = child.link(&old);
-    let item = ActionKey { generation: record.generation, ..old };
+    let item = ActionKey { generation: record.generation(), ..old };
     let previous_link = if start_event.is_some() { None } else { Some(old_link) };
     let moved = ChildRecord { has_result: start_event.is_none(), previous_link, ..child };
     if let Some(created) = start_event {

@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use crate::command::RepairOptions;
-use crate::repair::{ChildNeed, History, Refusal, Rewrite, Step, StepEffect, StepKind, rewind};
+use crate::repair::{
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, rewind,
+};
 use crate::state::message::ChildRef;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
@@ -49,13 +51,14 @@ pub(crate) fn while_running(
     is_planned: &dyn Fn(u64) -> bool,
 ) -> Result<Rewrite, Refusal> {
     // The turn after an earlier repair has yet to request the steps that this repair has removed.
-    if record.phase() != Phase::Active || record.rewinding {
+    if record.phase() != Phase::Active || record.repair().is_rewinding() {
         return Err((SkipReason::WrongStatus, Vec::new()));
     }
     if let Some(open) = history.steps.iter().position(Step::is_open_work) {
         return Err((SkipReason::OpenStep, vec![open]));
     }
-    let mut rewrite = Rewrite { end: history.stored, only_waits: true, ..Default::default() };
+    let mut rewrite =
+        Rewrite { end: history.stored, mode: Mode::RewindOfChildren, ..Default::default() };
     let last_reaction = last_reaction(history);
     for (number, step) in history.steps.iter().enumerate() {
         let is_taken_back = step.child.as_ref().is_some_and(|(item, _)| is_planned(item.number))

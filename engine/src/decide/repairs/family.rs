@@ -6,13 +6,12 @@
 //! A plan can be outdated when it arrives. So each orchestration checks it again, and otherwise gives its parent its old end.
 
 use durahub_proto::Text;
-use durahub_proto::wire::OrchestrationStatus;
 
-use super::repair::{self, RepairRequest};
+use super::repair::{self, Goal, RepairRequest};
 use crate::command::{RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
-use crate::decide::instances::start::{add_execution_started, new_execution_id};
+use crate::decide::instances::start::add_execution_started;
 use crate::event::{EventCategory, failure};
 use crate::read;
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -42,7 +41,7 @@ pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: Rewi
     let mut links = earlier_link.into_iter().chain([previous_link]);
     let old = read::head(plan.view, at)
         .filter(|it| links.any(|link| it.is_child(parent.instance(), link)));
-    let Some(old) = old else {
+    let Some(mut record) = old else {
         // Unlike a rewind, this repair starts no child of which it knows nothing.
         let text = format!(
             "sub-orchestration {} was purged or replaced, so a repair cannot tell what it has done",
@@ -52,12 +51,8 @@ pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: Rewi
         return plan.answer(at.hub, &parent, None, Some(details));
     };
     // The ancestors continue, so they were not undone.
-    let record = InstanceRecord {
-        parent: Some(parent.info),
-        link: Some(parent.link),
-        undone_with: String::new(),
-        ..old
-    };
+    record.follow_parent(parent);
+    record.leave_compensation();
     if !follow(plan, at, record.clone(), *own, &options.unwrap_or_default(), reason) {
         repair::report_to_parent(plan, at, record);
     }
@@ -72,19 +67,18 @@ fn follow(
     options: &RepairOptions,
     reason: Option<Text>,
 ) -> bool {
-    let is_settled = record.handler.as_ref().is_some_and(|it| it.is_waived);
-    if record.generation != own.generation || is_settled || record.late_stop.is_some() {
+    let is_settled = record.handler().is_some_and(|it| it.is_waived);
+    if record.generation() != own.generation || is_settled || record.late_stop().is_some() {
         return false;
     }
-    record.last_repair = own.time;
+    record.note_repair(own.time);
     if own.job > 0 {
-        record.last_job = own.job;
+        record.note_job(own.job);
     }
     match (own.way(), record.phase()) {
         (RepairWay::Continue, Phase::Failed) | (RepairWay::TakeBack, Phase::Active) => {
-            let planned = Some(own.children.into_iter().map(|it| (it.number, it)).collect());
-            let request =
-                RepairRequest { reason, options: Some(options), planned, ..Default::default() };
+            let goal = Goal::Family(own.children.into_iter().map(|it| (it.number, it)).collect());
+            let request = RepairRequest { goal, reason, options: Some(options), completes: None };
             repair::apply(plan, at, record, request).is_ok()
         }
         (RepairWay::StartOver, Phase::Failed | Phase::Cancelled)
@@ -102,7 +96,12 @@ fn follow(
 ///
 /// The input is that of the last generation, because a handler undoes no step from before continue-as-new. The events that
 /// neither a turn nor the handler has seen arrive. Any other one may be a payment that the handler has refunded.
-fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord, options: &RepairOptions) {
+fn start_over(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    mut old: InstanceRecord,
+    options: &RepairOptions,
+) {
     let mut unseen = Vec::new();
     if options.has_repair_turn {
         unseen = read::unprocessed_events(plan.view, at, &old);
@@ -110,21 +109,11 @@ fn start_over(plan: &mut Plan<'_>, at: &InstanceKey, old: InstanceRecord, option
         unseen.retain(|event| EventCategory::of(event) == EventCategory::Raised);
     }
     let (input, now) = (read::input(plan.view, at, &old), plan.stamp.now);
-    let mut record = InstanceRecord {
-        status: OrchestrationStatus::Running.into(),
-        updated: now,
-        execution_id: new_execution_id(plan.stamp.seed),
-        generation: plan.new_generation(),
-        custom_status: None,
-        next_custom_status: None,
-        report_bytes: 0,
-        ..plan.end_generation(at, old, &Ending::Repair)
-    };
+    plan.end_generation(at, &mut old, &Ending::Repair);
+    let mut record = old.started_over(plan.next_generation(now));
     plan.ask_handled_instance(at, &mut record);
     add_execution_started(plan, at, &mut record, now, input);
     unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
-    match plan.new_deadline(at, &record, plan.clock) {
-        None => plan.write(at, record),
-        deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
-    }
+    record.limit_time(plan.new_deadline(at, &record, plan.clock));
+    plan.write(at, record);
 }

@@ -27,21 +27,19 @@ impl Plan<'_> {
             return;
         }
         if self.has_room_to_keep(record, &event) {
-            record.kept_bytes += event.len() as u64;
-            self.push(Event::EventKept { at: at.clone(), number: record.kept_events, event });
-            record.kept_events += 1;
+            let number = record.kept_mut().add(&event);
+            self.push(Event::EventKept { at: at.clone(), number, event });
         } else if matches!(event_type(&event), Some(EventType::EventRaised(_))) {
-            record.dropped_events = record.dropped_events.saturating_add(1);
+            record.kept_mut().event_did_not_fit();
         } else {
-            // A repair then sends each step without a result again.
-            record.keeps_results = false;
+            record.kept_mut().result_did_not_fit();
         }
     }
 
     pub(crate) fn has_room_to_keep(&self, record: &InstanceRecord, event: &[u8]) -> bool {
-        let events = u64::from(record.kept_events) + 1;
-        let bytes = record.kept_bytes + event.len() as u64;
-        record.dropped_events == 0
+        let events = u64::from(record.kept().count()) + 1;
+        let bytes = record.kept().bytes() + event.len() as u64;
+        record.kept().dropped() == 0
             && !InstanceSizes::exceeds(self.limits.history_events, events)
             && !InstanceSizes::exceeds(self.limits.history_bytes, bytes)
     }
@@ -68,7 +66,7 @@ impl Plan<'_> {
     ) {
         if !record.is_terminal() {
             self.add_to_inbox(at, &mut record, event);
-        } else if record.keeps_results {
+        } else if record.kept().keeps_results() {
             self.keep_event(at, &mut record, event);
             self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
@@ -81,8 +79,8 @@ impl Plan<'_> {
     }
 
     pub(crate) fn clear_kept_events(&mut self, at: &InstanceKey, record: &InstanceRecord) {
-        if record.kept_events > 0 {
-            let keys = (0..record.kept_events).map(|number| KEPT_EVENTS.key((at, number)));
+        if record.kept().count() > 0 {
+            let keys = (0..record.kept().count()).map(|number| KEPT_EVENTS.key((at, number)));
             self.push(Event::RowsDeleted { keys: keys.collect() });
         }
     }

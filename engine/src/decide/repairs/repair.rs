@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use durahub_proto::Text;
+use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::wire::{self, OrchestrationStatus};
 use prost::Message as _;
 
 use super::new_history::{ExecutionIds, append_all, replace_execution_ids};
@@ -17,12 +17,12 @@ use crate::decide::endings::generation_end::Ending;
 use crate::decide::instances::continue_as_new::reserve_suspension;
 use crate::decide::instances::outgoing::start_child;
 use crate::decide::instances::retries::overtaken_before_repair;
-use crate::decide::instances::start::{new_execution_id, start_by_message};
+use crate::decide::instances::start::start_by_message;
 use crate::decide::legacy::take_back::earlier_attempt;
 use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, time_of};
 use crate::repair::{
-    ChildNeed, ExpectedTurn, History, RESET_TAG, Rewrite, Step, StepKind, StepRef, TERMINATED,
-    timer_shift,
+    ChildNeed, ExpectedTurn, History, Mode, RESET_TAG, Rewrite, Step, StepKind, StepRef,
+    TERMINATED, timer_shift,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
@@ -34,23 +34,36 @@ use crate::time::{nanos, timestamp};
 use crate::{Event, read};
 
 /// The parts of a repair that its command, its job or its parent chooses.
-#[derive(Default)]
 pub(crate) struct RepairRequest<'a> {
-    /// The step of a reset. `None` for a rewind.
-    pub(crate) step: Option<&'a StepRef>,
+    pub(crate) goal: Goal<'a>,
     pub(crate) reason: Option<Text>,
     pub(crate) options: Option<&'a RepairOptions>,
     pub(crate) completes: Option<StepResult>,
-    /// For the repair of a family: the children whose failures are taken back, by the numbers of their records.
-    pub(crate) planned: Option<BTreeMap<u64, PlannedChild>>,
+}
+
+/// Where a repair lets an orchestration continue.
+pub(crate) enum Goal<'a> {
+    /// Before its failure.
+    Rewind,
+    /// Before a step, or with [`RepairOptions::to_end`] before its termination.
+    Reset(&'a StepRef),
+    /// Before the failures of its last steps. The map has the children that go on, by the numbers of their records.
+    Family(BTreeMap<u64, PlannedChild>),
+}
+
+impl<'a> Goal<'a> {
+    /// Commands and jobs have a step for a reset, and none for a rewind.
+    pub(crate) fn of(step: Option<&'a StepRef>) -> Goal<'a> {
+        step.map_or(Goal::Rewind, Goal::Reset)
+    }
 }
 
 pub(crate) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
     let Repair { hub, instance, step, reason, revision, options, completes } = command;
     let at = InstanceKey::new(hub, instance);
     let record = plan.existing(&at)?;
-    let (step, options) = (step.as_ref(), options.as_ref());
-    let request = RepairRequest { step, reason, options, completes, planned: None };
+    let (goal, options) = (Goal::of(step.as_ref()), options.as_ref());
+    let request = RepairRequest { goal, reason, options, completes };
     let is_done = Revision::of(&record) == revision && apply(plan, &at, record, request).is_ok();
     is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
 }
@@ -72,7 +85,7 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         return plan.answer(at.hub, &Parent { info, link }, None, Some(failure(TERMINATED, text)));
     };
     let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
-    let has_ended_later = deferred_at.is_some_and(|time| old.completed > Some(time));
+    let has_ended_later = deferred_at.is_some_and(|time| old.completed() > Some(time));
     let is_repeated =
         need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
     if is_repeated
@@ -82,16 +95,17 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         return start_by_message(plan, at, start);
     }
     // The ancestors continue, so they were not undone, or a reset has accepted that.
-    let record =
-        InstanceRecord { parent: Some(info), link: Some(link), undone_with: String::new(), ..old };
+    let mut record = old;
+    record.follow_parent(Parent { info, link });
+    record.leave_compensation();
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
     let continues = need == ChildNeed::Continuation && !has_ended_later;
     let step = continues.then(StepRef::default);
     let request = RepairRequest {
-        step: step.as_ref(),
+        goal: Goal::of(step.as_ref()),
         reason,
         options: options.as_ref(),
-        ..Default::default()
+        completes: None,
     };
     if (continues || (is_repeated && record.accepts(Request::Rewind)))
         && apply(plan, at, record.clone(), request).is_ok()
@@ -119,146 +133,171 @@ pub(super) fn report_to_parent(plan: &mut Plan<'_>, at: &InstanceKey, record: In
 pub(crate) fn apply(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
-    old: InstanceRecord,
+    mut old: InstanceRecord,
     request: RepairRequest<'_>,
 ) -> Result<(), SkipReason> {
     let mut past = History::read(plan.view, at, &old);
-    let rewrite = match request.planned.as_ref().zip(request.options) {
-        Some((planned, options)) => {
-            let is_planned = |number| planned.contains_key(&number);
-            Rewrite::of_parent(&past, &old, options, plan.clock, &is_planned)
+    let rewrite = match &request.goal {
+        Goal::Rewind => Rewrite::of(&past, &old, None, request.options),
+        Goal::Reset(step) => Rewrite::of(&past, &old, Some(step), request.options),
+        Goal::Family(children) => {
+            let options = request.options.cloned().unwrap_or_default();
+            let is_planned = |number| children.contains_key(&number);
+            Rewrite::of_parent(&past, &old, &options, plan.clock, &is_planned)
         }
-        None => Rewrite::of(&past, &old, request.step, request.options),
     };
     let mut rewrite = rewrite.map_err(|(reason, _)| reason)?;
-    // A running parent that only takes failures back is not interrupted.
-    let goes_on = request.planned.is_some() && !old.is_terminal();
-    let kept = goes_on.then(|| (old.deadline, old.next_attempts.clone()));
     plan.obstacle(at, &old, rewrite.rerun()).map_or(Ok(()), Err)?;
+
     move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
-    let ends_between_turns = rewrite.turn.is_some() || rewrite.is_to_end;
-    if ends_between_turns {
+    if rewrite.mode.ends_between_turns() {
         fire_overdue_timers(plan, &mut past, &mut rewrite);
     }
     renumber(&mut past, &rewrite);
+
+    // A running parent that only takes failures back is not interrupted.
+    let goes_on = matches!(request.goal, Goal::Family(_)) && !old.is_terminal();
+    let kept = goes_on.then(|| (old.deadline(), old.interventions().next_attempts().to_vec()));
     // The result of an open entity call still names an old generation, and must be accepted.
     let has_open_call =
         past.steps.iter().any(|it| it.kind == StepKind::EntityCall && it.last.is_none());
-    let calls_since = old.calls_since.unwrap_or(old.generation);
-    let mut record = InstanceRecord {
-        status: OrchestrationStatus::Running.into(),
-        updated: plan.stamp.now,
-        execution_id: new_execution_id(plan.stamp.seed),
-        generation: plan.new_generation(),
-        calls_since: (rewrite.keeps_calls && has_open_call).then_some(calls_since),
-        renewed_timers,
-        ..plan.end_generation(at, old, &Ending::Repair)
-    };
-    if let Some(expected) = &rewrite.turn {
-        record.repair_turn = Some(Box::new(plan.repair_turn(&past, expected)));
-        record.lacks_requests = !expected.repeated.is_empty();
-    } else if !plan.predates(Feature::ServerRetries) {
-        record.overtaken_tasks = overtaken_before_repair(&past, &rewrite);
+    let calls_since = old.steps().calls_since().unwrap_or_else(|| old.generation());
+
+    plan.end_generation(at, &mut old, &Ending::Repair);
+    let mut record = old.repaired(plan.next_generation(plan.stamp.now));
+    record.repair_mut().renew_timers(renewed_timers);
+    if rewrite.keeps_calls && has_open_call {
+        record.steps_mut().calls_kept_since(calls_since);
     }
-    if rewrite.is_to_end {
-        plan.restore_standstill(at, &mut record, &past, &rewrite);
-    }
+    prepare_first_turn(plan, at, &mut record, &past, &rewrite);
     plan.ask_handled_instance(at, &mut record);
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
     {
         // The operator has given the result, so the repeated step goes to no worker.
-        record.next_attempts.push(NextAttempt { result, ..attempt });
+        record.interventions_mut().answer_next_attempt(NextAttempt { result, ..attempt });
     }
-    let parent = record.parent.as_ref().and_then(|it| it.orchestration_instance.as_ref());
-    let parent_execution = parent.and_then(|it| it.execution_id.clone());
-    let events = kept_events(&past, &rewrite, &mut record, parent_execution.as_ref());
-    let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
-    record.event_bytes = external.map(|it| it.len() as u64).sum();
-    if plan.predates(Feature::Backlogs) {
-        record.event_bytes = 0;
-    }
-    append_all(plan, at, &mut record, events);
+    write_history(plan, at, &mut record, &past, &rewrite);
     continue_steps(plan, at, &mut record, &past, &rewrite, &request);
+    fill_inbox(plan, at, &mut record, &past, &rewrite, request.reason);
 
+    let (deadline, next_attempts) = kept.unwrap_or_else(|| {
+        let start_time = record.scheduled_start().filter(|_| !record.has_run());
+        (plan.new_deadline(at, &record, start_time.as_ref().map_or(plan.clock, nanos)), Vec::new())
+    });
+    record.limit_time(deadline);
+    for attempt in next_attempts {
+        record.interventions_mut().answer_next_attempt(attempt);
+    }
+    plan.write(at, record);
+    Ok(())
+}
+
+/// Stores what the first turn of the new generation must decide, or must wait for.
+fn prepare_first_turn(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    past: &History,
+    rewrite: &Rewrite,
+) {
+    if let Mode::Continuation(expected) = &rewrite.mode {
+        record.expect_repair_turn(Box::new(plan.repair_turn(past, expected)));
+        if !expected.repeated.is_empty() {
+            record.repair_mut().requests_removed();
+        }
+    } else if !plan.predates(Feature::ServerRetries) {
+        record.retries_mut().overtaken_before_repair(overtaken_before_repair(past, rewrite));
+    }
+    if let Mode::ResetToEnd { .. } = rewrite.mode {
+        plan.restore_standstill(at, record, past, rewrite);
+    }
+}
+
+/// Copies the events that stay into the history of the new generation.
+fn write_history(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    past: &History,
+    rewrite: &Rewrite,
+) {
+    let mut events = Vec::with_capacity(rewrite.end);
+    for index in (0..rewrite.end).filter(|it| rewrite.keeps(*it)) {
+        if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
+            record.history_mut().hide_next(events.len());
+        }
+        events.push(copy_event(past, index, record));
+    }
+    if !plan.predates(Feature::Backlogs) {
+        let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
+        record.events_mut().count_bytes(external.map(|it| it.len() as u64).sum());
+    }
+    append_all(plan, at, record, events);
+}
+
+/// Gives the new generation the event of the repair, and the events that arrive again.
+fn fill_inbox(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    record: &mut InstanceRecord,
+    past: &History,
+    rewrite: &Rewrite,
+    reason: Option<Text>,
+) {
     let is_start =
         |index: &usize| matches!(past.event(*index), Some(EventType::ExecutionStarted(_)));
-    if ends_between_turns && let Some(index) = (rewrite.end..past.events.len()).find(is_start) {
+    if rewrite.mode.ends_between_turns()
+        && let Some(index) = (rewrite.end..past.events.len()).find(is_start)
+    {
         // The first turn runs again, and each generation begins with `executionStarted`.
-        let started = copy_event(&past, index, &record, parent_execution.as_ref());
-        plan.add_to_inbox(at, &mut record, started);
+        let started = copy_event(past, index, record);
+        plan.add_to_inbox(at, record, started);
     }
+    let tag = rewrite.mode.reset_step().map(|step| (RESET_TAG.to_owned(), step.to_string()));
     let rewound = wire::ExecutionRewoundEvent {
-        reason: request.reason,
-        parent_execution_id: parent_execution,
+        reason,
+        parent_execution_id: parent_execution(record).cloned(),
         instance_id: Some(at.instance.as_str().into()),
-        tags: rewrite.step.iter().map(|step| (RESET_TAG.to_owned(), step.to_string())).collect(),
+        tags: tag.into_iter().collect(),
         ..Default::default()
     };
     let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
     if record.is_suspended() {
-        record.status = OrchestrationStatus::Suspended.into();
-        reserve_suspension(plan, &mut record, false);
+        reserve_suspension(plan, record, false);
     }
-    if rewrite.only_waits {
+    if let Mode::RewindOfChildren = rewrite.mode {
         // The orchestrator would have nothing to do in a turn, so the event goes straight into the history.
-        record.hidden.push(record.history_events);
-        plan.append(at, &mut record, vec![rewound]);
-    } else if record.has_run {
-        record.rewinding = true;
-        plan.add_to_inbox(at, &mut record, rewound);
+        record.history_mut().hide_next(0);
+        plan.append(at, record, vec![rewound]);
+    } else if record.has_run() {
+        record.repair_mut().begin_rewinding();
+        plan.add_to_inbox(at, record, rewound);
     }
+    let skips_backlog = rewrite.mode.expected_turn().is_some_and(|it| it.needs_all_events);
     for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
-        record.pending += u32::from(EventCategory::of(&event) == EventCategory::Answer);
-        match rewrite.turn.as_ref().is_some_and(|it| it.needs_all_events) {
-            true => plan.add_before_backlog(at, &mut record, event),
-            false => plan.add_to_inbox(at, &mut record, event),
+        record.steps_mut().begun(u32::from(EventCategory::of(&event) == EventCategory::Answer));
+        match skips_backlog {
+            true => plan.add_before_backlog(at, record, event),
+            false => plan.add_to_inbox(at, record, event),
         }
     }
-    let start_time = record.scheduled_start.as_ref().filter(|_| !record.has_run).map(nanos);
-    let mut deadline = plan.new_deadline(at, &record, start_time.unwrap_or(plan.clock));
-    if let Some(kept) = kept {
-        (deadline, record.next_attempts) = kept;
-    }
-    match deadline {
-        None => plan.write(at, record),
-        deadline => plan.write_with_new_end(at, InstanceRecord { deadline, ..record }),
-    }
-    Ok(())
 }
 
-/// Returns the history of the new generation, and notes in `record` which of its events no worker may see.
-fn kept_events(
-    past: &History,
-    rewrite: &Rewrite,
-    record: &mut InstanceRecord,
-    parent_execution: Option<&Text>,
-) -> Vec<bytes::Bytes> {
-    let mut events = Vec::with_capacity(rewrite.end);
-    for index in (0..rewrite.end).filter(|it| rewrite.keeps(*it)) {
-        if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
-            record.hidden.push(events.len() as u32);
-        }
-        events.push(copy_event(past, index, record, parent_execution));
-    }
-    events
+fn parent_execution(record: &InstanceRecord) -> Option<&Text> {
+    record.parent()?.info.orchestration_instance.as_ref()?.execution_id.as_ref()
 }
 
 /// Returns an event for the new generation, which has new execution ids.
-fn copy_event(
-    past: &History,
-    index: usize,
-    record: &InstanceRecord,
-    parent_execution: Option<&Text>,
-) -> Bytes {
+fn copy_event(past: &History, index: usize, record: &InstanceRecord) -> Bytes {
     let event = &past.events[index];
     let Some(EventType::ExecutionStarted(started)) = &event.event_type else {
         return past.encoded[index].clone();
     };
     let ids = ExecutionIds {
-        execution: &record.execution_id,
-        parent: parent_execution.map(Text::as_str),
+        execution: record.execution_id(),
+        parent: parent_execution(record).map(Text::as_str),
     };
     replace_execution_ids(event.event_id, event.timestamp, started.clone(), &ids)
 }
@@ -292,7 +331,7 @@ fn move_timers(past: &mut History, shift: i64) {
     }
 }
 
-/// Opens the renewed timers that the history keeps. Returns the others, for [`InstanceRecord::renewed_timers`].
+/// Opens the renewed timers that the history keeps. Returns the durations of the others, by their ids.
 fn renew_timers(past: &mut History, rewrite: &Rewrite, now: i64) -> BTreeMap<i32, i64> {
     let mut forgotten = BTreeMap::new();
     for (&number, &time) in &rewrite.renewed_timers {
@@ -348,8 +387,8 @@ fn continue_steps(
     request: &RepairRequest<'_>,
 ) {
     let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
-    let defers_children =
-        rewrite.turn.is_some() || request.options.is_some_and(|it| it.defers_children);
+    let turn = rewrite.mode.expected_turn();
+    let defers_children = turn.is_some() || request.options.is_some_and(|it| it.defers_children);
     let options = request.options.map(|it| RepairOptions {
         deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
         ..it.of_child()
@@ -357,7 +396,7 @@ fn continue_steps(
     // The open timers get their numbers first, and then the requests of the next turn.
     let is_open_timer = |it: &&Step| it.kind == StepKind::Timer && it.last.is_none();
     let timers = past.steps.iter().filter(is_open_timer).filter(|it| rewrite.keeps(it.first));
-    let first_request = record.next_number + timers.count() as u64;
+    let first_request = record.next_number() + timers.count() as u64;
     let later_steps = |timer: &Step, turn: &ExpectedTurn| match timer.turn < turn.last_turn {
         true => first_request,
         false => first_request + (turn.repeated.len() + turn.harmless.len()) as u64,
@@ -371,20 +410,21 @@ fn continue_steps(
                     due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
                     timer_id: past.events[step.first].event_id,
                     fire_at: created.fire_at,
-                    later_steps: rewrite.turn.as_ref().map_or(0, |turn| later_steps(step, turn)),
+                    later_steps: turn.map_or(0, |turn| later_steps(step, turn)),
                     ..Default::default()
                 };
                 plan.store_timer(record.next_key(at), timer);
-                record.pending += 1;
+                record.steps_mut().begun(1);
             }
             (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
-                let item = ActionKey { generation: record.generation, ..old.clone() };
+                let item = ActionKey { generation: record.generation(), ..old.clone() };
                 let task_id = past.events[step.first].event_id;
                 // The code may have given up a child from before the last steps.
-                let may_go_on =
-                    rewrite.turn.is_none() || needs.get(&number) == Some(&ChildNeed::NewResult);
-                let planned =
-                    request.planned.as_ref().map(|all| all.get(&item.number).filter(|_| may_go_on));
+                let may_go_on = turn.is_none() || needs.get(&number) == Some(&ChildNeed::NewResult);
+                let planned = match &request.goal {
+                    Goal::Family(all) => Some(all.get(&item.number).filter(|_| may_go_on)),
+                    Goal::Rewind | Goal::Reset(_) => None,
+                };
                 let message = needs.get(&number).map(|need| RewindMessage {
                     start: start_child(
                         plan,
@@ -403,13 +443,13 @@ fn continue_steps(
                         .cloned()
                         .map(Box::new),
                     earlier_link: planned
-                        .filter(|_| rewrite.turn.is_none())
+                        .filter(|_| turn.is_none())
                         .and_then(|_| earlier_attempt(past, step))
                         .map(|(_, link)| link),
                     plan: planned
                         .map(|it| Box::new(it.map(|it| it.plan.clone()).unwrap_or_default())),
                 });
-                record.pending += u32::from(message.is_some());
+                record.steps_mut().begun(u32::from(message.is_some()));
                 let child = ChildRecord {
                     task_id,
                     has_result: message.is_none(),
@@ -420,7 +460,7 @@ fn continue_steps(
                     ..child.clone()
                 };
                 if child.deferred.is_some() && defers_children {
-                    record.has_deferred_children = true;
+                    record.repair_mut().child_deferred();
                     plan.push(Event::ChildWritten { item, child });
                 } else {
                     plan.continue_child(item, child);
@@ -448,10 +488,10 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         is_stopped: bool,
     ) {
-        if !std::mem::take(&mut record.has_deferred_children) {
+        if !record.repair_mut().take_deferred_children() {
             return;
         }
-        for (item, mut child) in read::children(self.view, at, record.generation) {
+        for (item, mut child) in read::children(self.view, at, record.generation()) {
             let Some(message) = &mut child.deferred else { continue };
             if is_stopped {
                 message.drop_plan();

@@ -84,21 +84,21 @@ impl TurnCommit {
         plan: &Plan<'_>,
         mut sorted: SortedActions,
     ) -> SortedActions {
-        let Some(mut expected) = self.record.repair_turn.take() else { return sorted };
+        let Some(mut expected) = self.record.take_repair_turn() else { return sorted };
         let requested = find_requests(&expected.steps, &sorted);
         let ends = sorted.outcome.is_some();
         let has_acted = ends || sorted.actions.iter().any(|(id, _)| !requested.contains_key(id));
-        let may_have_ended = expected.needs_reported_end && !self.record.reports_ends;
+        let may_have_ended = expected.needs_reported_end && !self.record.reports_ends();
         let is_stopped = ends || may_have_ended || (has_acted && !expected.is_after_bug);
         self.reaction = if has_acted { Reaction::NewAction } else { Reaction::None };
 
         let next_event = read::first_position(plan.view, &self.at, self.processed);
         let lacks_events = next_event.is_some_and(|it| it.sequence == expected.sequence);
-        if lacks_events && !has_acted && self.record.reports_ends {
+        if lacks_events && !has_acted && self.record.reports_ends() {
             // The history does not get the requests, so the code makes them again in the turn with the other events.
             sorted.actions.clear();
             expected.is_overtaken |= self.appended.iter().any(|event| is_fired_timer(event));
-            self.record.repair_turn = Some(expected);
+            self.record.expect_repair_turn(expected);
         } else {
             let is_repeated = |it: &&RepeatedStep| it.failure.is_some();
             let has_all = requested.values().filter(is_repeated).count()
@@ -135,7 +135,9 @@ impl TurnCommit {
 
     /// Follows the actions of a turn. Asks the children for their old ends, if the code has given them up.
     pub(crate) fn finish_repair(&mut self, plan: &mut Plan<'_>) {
-        self.record.lacks_requests &= !self.repair.is_settled;
+        if self.repair.is_settled {
+            self.record.repair_mut().requests_settled();
+        }
         // A termination finds the children by their old references.
         if self.repair.is_stopped && !self.record.is_terminating() {
             plan.send_deferred_messages(&self.at, &mut self.record, true);

@@ -12,18 +12,18 @@ use crate::{Effect, read};
 impl Plan<'_> {
     /// If a client starts or repairs a handler, asks its instance. The handler must have reported that it runs.
     pub(crate) fn ask_handled_instance(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
-        if let Some(handled) = &record.handler_of
-            && record.parent.is_none()
-            && self.has_undoing_rule(at)
-        {
+        let Some(handled) = record.handler_of().filter(|_| record.is_handler()) else { return };
+        if self.has_undoing_rule(at) {
             self.send(at.hub, handled, MessageBody::HandlerAsks(at.instance.clone()));
-            record.awaits_consent = true;
+            if let Some(role) = record.handler_role_mut() {
+                role.consent_asked();
+            }
         }
     }
 }
 
 pub(crate) fn answer_handler(plan: &mut Plan<'_>, at: &InstanceKey, handler: String) {
-    if !read::head(plan.view, at).is_some_and(|it| it.waived_handlers.contains(&handler)) {
+    if !read::head(plan.view, at).is_some_and(|it| it.has_waived(&handler)) {
         return plan.send(at.hub, handler, MessageBody::HandlerMayRun(()));
     }
     plan.waive_handler(at, &handler);
@@ -36,8 +36,10 @@ pub(crate) fn answer_handler(plan: &mut Plan<'_>, at: &InstanceKey, handler: Str
 }
 
 pub(crate) fn receive_consent(plan: &mut Plan<'_>, at: &InstanceKey) {
-    if let Some(mut record) = read::head(plan.view, at).filter(|it| it.awaits_consent) {
-        record.awaits_consent = false;
+    if let Some(mut record) = read::head(plan.view, at).filter(InstanceRecord::awaits_consent)
+        && let Some(role) = record.handler_role_mut()
+    {
+        role.consent_given();
         plan.emit(Effect::turn_ready(at, &record));
         plan.write(at, record);
     }

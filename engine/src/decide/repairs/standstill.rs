@@ -2,8 +2,6 @@
 //!
 //! For example, an operator has suspended an order to check it for fraud. Taking a wrong termination back must not ship it.
 
-use durahub_proto::wire::OrchestrationStatus;
-
 use crate::decide::Plan;
 use crate::repair::{History, Rewrite, StepKind};
 use crate::state::{FORMAT, InstanceKey, InstanceRecord, Suspension, TimerKind, TimerRecord};
@@ -18,19 +16,18 @@ impl Plan<'_> {
         past: &History,
         rewrite: &Rewrite,
     ) {
-        let start_time = record.scheduled_start.as_ref().map(nanos);
+        let start_time = record.scheduled_start().as_ref().map(nanos);
         if let Some(due) = start_time.filter(|due| rewrite.end == 0 && *due > self.clock) {
-            let item = record.next_key(at);
-            record.start_timer = Some(item.number);
-            record.has_run = false;
-            record.status = OrchestrationStatus::Pending.into();
+            let item = record.await_start_time(at);
             let kind = TimerKind::Start.into();
             self.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
         }
         let last = past.steps.iter().rfind(|step| step.kind == StepKind::Suspension);
-        record.suspension = last.filter(|step| step.last.is_none()).map(|step| Suspension {
-            event: past.encoded[step.first].clone(),
-            ..Default::default()
-        });
+        if let Some(step) = last.filter(|step| step.last.is_none()) {
+            record.suspend(Suspension {
+                event: past.encoded[step.first].clone(),
+                ..Default::default()
+            });
+        }
     }
 }

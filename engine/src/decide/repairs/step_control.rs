@@ -51,7 +51,7 @@ pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
 /// Changes an activity whose generation has ended. Its result goes where that of a worker would go.
 fn change_unawaited(plan: &mut Plan<'_>, item: ActionKey, command: &ControlStep) -> Option<()> {
     let (record, task) = (read::head(plan.view, &item.at)?, read::task(plan.view, &item)?);
-    let is_own = item.generation == record.generation;
+    let is_own = item.generation == record.generation();
     if (is_own && !record.is_terminal()) || command.control() == StepControl::Fire {
         return None;
     }
@@ -93,14 +93,13 @@ fn change_step(
             let (result, failure) = (command.result.clone(), command.failure.clone());
             let attempt =
                 NextAttempt { result, failure, timer_id, ..next_attempt(&history, step)? };
-            record.next_attempts.retain(|earlier| earlier.timer_id != timer_id);
-            record.next_attempts.push(attempt);
+            record.interventions_mut().answer_next_attempt(attempt);
             return Some(());
         }
         _ => return None,
     }
     let (step, control, time) = (command.step, command.control, plan.stamp.now);
-    record.remember_intervention(Intervention { step, control, time });
+    record.interventions_mut().remember(Intervention { step, control, time });
     Some(())
 }
 
@@ -110,14 +109,14 @@ fn fire_timer(
     record: &mut InstanceRecord,
     id: i32,
 ) -> Option<()> {
-    let mut timers = TIMERS.with((at, record.generation)).rows(plan.view).into_iter();
+    let mut timers = TIMERS.with((at, record.generation())).rows(plan.view).into_iter();
     let (item, timer) =
         timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
     plan.push(Event::TimerCleared { item, due: timer.due });
     if !plan.predates(Feature::TimerAnswers) {
         plan.hold_retries(at, record, &timer);
     } else {
-        plan.end_retries(at, record, record.next_number);
+        plan.end_retries(at, record, record.next_number());
     }
     let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: id };
     plan.add_event(at, record, EventType::TimerFired(fired));
@@ -131,7 +130,7 @@ fn change_activity(
     id: i32,
     command: &ControlStep,
 ) -> Option<()> {
-    let mut tasks = TASKS.with((at, record.generation)).rows(plan.view).into_iter();
+    let mut tasks = TASKS.with((at, record.generation())).rows(plan.view).into_iter();
     let (item, mut task) = tasks.find(|(_, task)| task.task_id == id)?;
     plan.emit(Effect::ActivityGivenUp { item: item.clone() });
     plan.push(Event::TaskClosed { item: item.clone() });
@@ -177,9 +176,7 @@ impl TurnCommit {
             let mut events = self.appended.iter().filter_map(event_type);
             events.any(|event| matches!(event, EventType::TimerFired(it) if it.timer_id == id))
         };
-        let all = std::mem::take(&mut self.record.next_attempts).into_iter();
-        (self.due_attempts, self.record.next_attempts) =
-            all.partition(|it| it.timer_id.is_none_or(has_fired));
+        self.due_attempts = self.record.interventions_mut().take_due_attempts(has_fired);
     }
 
     /// Answers the activity that the turn has just appended, if an operator has given it a result. Returns whether it did.
@@ -200,11 +197,15 @@ impl TurnCommit {
             CompleteActivity { result, failure, ..Default::default() }.event(id, 0, self.now),
         );
 
-        let stored =
-            read::events(plan.view, &self.at, self.record.generation, self.record.history_events);
+        let stored = read::events(
+            plan.view,
+            &self.at,
+            self.record.generation(),
+            self.record.history().events(),
+        );
         let events = stored.iter().chain(&self.appended).filter_map(event_type);
         let step = events.filter(|event| StepKind::of(event).is_some()).count() as u32 - 1;
-        self.record.remember_intervention(Intervention {
+        self.record.interventions_mut().remember(Intervention {
             step,
             control: control.into(),
             time: self.now,

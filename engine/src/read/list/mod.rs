@@ -227,13 +227,15 @@ impl ListFilter {
     fn includes_times(&self, record: &InstanceRecord) -> bool {
         // `from` and `before` refer to the time by which the list is sorted.
         let (time, other_time) = match self.order() {
-            ListOrder::Ended => (record.completed, Some(record.created)),
-            ListOrder::Created | ListOrder::Id => (Some(record.created), record.completed),
+            ListOrder::Ended => (record.completed(), Some(record.created())),
+            ListOrder::Created | ListOrder::Id => (Some(record.created()), record.completed()),
         };
         TimeRange { from: self.from, before: self.before }.contains(time)
             && self.other_time.is_none_or(|range| range.contains(other_time))
-            && self.as_of.is_none_or(|as_of| record.completed.unwrap_or(record.created) < as_of)
-            && self.includes_update(record.updated)
+            && self
+                .as_of
+                .is_none_or(|as_of| record.completed().unwrap_or_else(|| record.created()) < as_of)
+            && self.includes_update(record.updated())
     }
 
     fn includes_id(&self, at: &InstanceKey) -> bool {
@@ -243,17 +245,17 @@ impl ListFilter {
 
     /// Tests what the start of the orchestration has set.
     fn includes_origin(&self, record: &InstanceRecord) -> bool {
-        self.includes_name_and_tags(&record.name, &record.tags)
+        self.includes_name_and_tags(record.name(), record.tags())
             && self.includes_parent(record.parent_instance())
             && self.version.as_ref().is_none_or(|version| version == record.filter_version())
-            && self.is_root.is_none_or(|is_root| is_root == record.parent.is_none())
+            && self.is_root.is_none_or(|is_root| is_root == record.parent().is_none())
             && self.is_handler.is_none_or(|is_handler| is_handler == record.is_handler())
     }
 
     fn includes_state(&self, record: &InstanceRecord) -> bool {
         self.includes_status(record.status())
             && self.is_held.is_none_or(|is_held| is_held == record.is_held())
-            && (self.jobs.is_empty() || self.jobs.contains(&record.last_job))
+            && (self.jobs.is_empty() || self.jobs.contains(&record.last_job()))
             && self.includes_cause(notes::end_cause(record))
     }
 
@@ -334,8 +336,8 @@ impl ListFilter {
     /// Position of an orchestration in this list.
     fn cursor(&self, at: &InstanceKey, record: &InstanceRecord) -> ListCursor {
         let time = match self.order() {
-            ListOrder::Created => record.created,
-            ListOrder::Ended => record.completed.unwrap_or_default(),
+            ListOrder::Created => record.created(),
+            ListOrder::Ended => record.completed().unwrap_or_default(),
             ListOrder::Id => 0,
         };
         ListCursor { time, instance: at.instance.clone() }

@@ -59,10 +59,10 @@ pub(in crate::read) fn listed_excerpt(
             failure: root_cause(&it.failure),
             progress: it.progress,
         }),
-        hold: record.hold.as_deref().map(|it| Hold { failure: root_cause(&it.failure), ..*it }),
+        hold: record.hold().map(|it| Hold { failure: root_cause(&it.failure), ..*it }),
     };
     let state = wire::OrchestrationState {
-        custom_status: record.custom_status.as_ref().map(|status| excerpt(status.as_str()).into()),
+        custom_status: record.custom_status().map(|status| excerpt(status.as_str()).into()),
         failure_details: list.errors(view, &at, &record, false).pop(),
         ..state_of(view, &at, record, false)
     };

@@ -80,17 +80,16 @@ impl TextCondition {
         let matches = |text: &str| self.patterns.iter().any(|pattern| pattern.matches(text));
         let errors = || errors().into_iter();
         match self.field() {
-            TextField::Name => matches(&record.name),
+            TextField::Name => matches(record.name()),
             TextField::Id => matches(&at.instance),
             TextField::Parent => record.parent_instance().is_some_and(matches),
             TextField::Version => matches(record.filter_version()),
-            TextField::Tag => record.tags.get(&self.tag).is_some_and(|value| matches(value)),
+            TextField::Tag => record.tags().get(&self.tag).is_some_and(|value| matches(value)),
             TextField::ErrorType => errors()
                 .any(|it| matches(&it.error_type) || matches(short_error_type(&it.error_type))),
             TextField::ErrorMessage => errors().any(|it| matches(&it.error_message)),
             TextField::CustomStatus => record
-                .custom_status
-                .as_ref()
+                .custom_status()
                 .is_some_and(|it| custom_status::matches(&self.patterns, it.as_str())),
         }
     }

@@ -313,7 +313,7 @@ fn a_list_by_name_tag_or_parent_reads_few_records_at_a_time() {
     .expect("exists");
     for order in [ListOrder::Created, ListOrder::Id] {
         let with = |name: &str| ListFilter { name: name.into(), ..everything(order) };
-        assert_eq!(partition.pages(&with(&record.name), 100).concat().len(), 300);
+        assert_eq!(partition.pages(&with(record.name()), 100).concat().len(), 300);
         let tags = [("team".to_owned(), "blue".to_owned())].into();
         let by_tag = ListFilter { tags, ..everything(order) };
         let by_parent = ListFilter { parent: "i000".into(), ..everything(order) };

@@ -22,7 +22,7 @@ use super::{
 use crate::repair::{
     Diagnosis, GetDiagnosis, GetNextAttempts, GetRepair, NextAttemptsAnswer, RepairAnswer,
 };
-use crate::state::{Hold, InstanceKey, InstanceRecord, ListCursor};
+use crate::state::{Hold, InstanceKey, InstanceRecord, ListCursor, StoredInstance};
 use crate::view::{MeteredView, View};
 
 /// Format version that this build sends with each query.
@@ -153,10 +153,17 @@ pub struct GetHead {
 pub struct HeadAnswer {
     /// The record. Unset if the orchestration does not exist.
     #[prost(message, optional, tag = "1")]
-    pub record: Option<InstanceRecord>,
+    pub(crate) record: Option<StoredInstance>,
     /// The unfinished steps, if the query requests them. Older versions never set this field.
     #[prost(message, optional, tag = "2")]
     pub steps: Option<OpenSteps>,
+}
+
+impl HeadAnswer {
+    /// Takes the record out of the answer.
+    pub fn take_record(&mut self) -> Option<InstanceRecord> {
+        self.record.take().map(InstanceRecord::from)
+    }
 }
 
 impl GetHead {
@@ -168,7 +175,7 @@ impl GetHead {
             }
             _ => None,
         };
-        HeadAnswer { record, steps }
+        HeadAnswer { record: record.map(StoredInstance::from), steps }
     }
 }
 
@@ -220,7 +227,7 @@ impl StateAnswer {
 impl GetState {
     fn answer(&self, view: &dyn View) -> StateAnswer {
         let Some(mut record) = super::head(view, &self.at) else { return StateAnswer::default() };
-        let (end, hold) = (EndState::of(view, &self.at, &record), record.hold.take());
+        let (end, hold) = (EndState::of(view, &self.at, &record), record.end_hold());
         let state = super::instance::state_of(view, &self.at, record, self.payloads);
         StateAnswer { end, hold, ..StateAnswer::within(Some(state), self.limit) }
     }

@@ -146,7 +146,7 @@ fn a_tree_is_returned_in_parts_of_limited_size() {
         partition.start(id);
     }
     let at = InstanceKey::new(1, "a");
-    let generation = read::head(&partition.rows, &at).expect("is there").generation;
+    let generation = read::head(&partition.rows, &at).expect("is there").generation();
     let count = 3 * TREE_BYTES as u64 / 1000;
     for number in 0..count {
         let item = ActionKey { at: at.clone(), generation, number };

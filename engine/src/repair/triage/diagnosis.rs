@@ -10,7 +10,9 @@ use crate::repair::last_steps::LastSteps;
 use crate::repair::preview::{group, merge, receivers_of_messages};
 use crate::repair::{GetRepair, History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind};
 use crate::state::message::{ChildRef, ParentRef};
-use crate::state::{ActionKey, ChildRecord, InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
+use crate::state::{
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Phase, Rerun, SkipReason, StoredInstance,
+};
 use crate::view::View;
 
 /// Asks how one orchestration could go on.
@@ -41,7 +43,7 @@ pub struct GetDiagnosis {
 pub struct Diagnosis {
     /// The record, without payloads and tags. Unset if the orchestration was purged or replaced, or has not started.
     #[prost(message, optional, boxed, tag = "1")]
-    pub record: Option<Box<InstanceRecord>>,
+    pub(crate) record: Option<Box<StoredInstance>>,
     /// Whether the filter matches.
     #[prost(bool, tag = "2")]
     pub is_match: bool,
@@ -87,6 +89,13 @@ pub struct Diagnosis {
     /// What happens to its external events if it starts over.
     #[prost(message, repeated, tag = "16")]
     pub events: Vec<StepGroup>,
+}
+
+impl Diagnosis {
+    /// Takes the record out of the answer.
+    pub fn take_record(&mut self) -> Option<InstanceRecord> {
+        self.record.take().map(|it| InstanceRecord::from(*it))
+    }
 }
 
 /// A child, as its parent knows it.
@@ -156,9 +165,9 @@ impl GetDiagnosis {
             ..Default::default()
         };
         // Whether an ancestor was undone is a question for that ancestor.
-        record.undone_with.clear();
+        record.leave_compensation();
         let has_stopped = has_had_last_turn(&record);
-        if has_stopped || !read::children(view, &self.at, record.generation).is_empty() {
+        if has_stopped || !read::children(view, &self.at, record.generation()).is_empty() {
             let history = History::read(view, &self.at, &record);
             let repeats_failed = self.options.repeats_failed || rules.is_undoing(&record);
             let options = RepairOptions { repeats_failed, ..self.options.clone() };
@@ -172,6 +181,7 @@ impl GetDiagnosis {
         if let Some(obstacle) = record.obstacle(Rerun::Rewind, &rules) {
             found.refusal = Some(obstacle.into());
         }
+        let mut record = StoredInstance::from(record);
         (record.custom_status, record.next_custom_status, record.tags) = Default::default();
         Diagnosis { record: Some(Box::new(record)), ..found }
     }
@@ -226,8 +236,10 @@ impl GetDiagnosis {
         found.has_completed_child = history.steps.iter().any(|step| {
             step.kind == StepKind::Child && step.last.is_some() && history.failure(step).is_none()
         });
-        found.arrivals =
-            groups(history, rewrite.turn.iter().flat_map(|it| it.arrivals.iter().copied()));
+        found.arrivals = groups(
+            history,
+            rewrite.mode.expected_turn().into_iter().flat_map(|it| it.arrivals.iter().copied()),
+        );
         if has_had_last_turn(record) {
             found.earlier_steps = earlier_steps(history, found.is_undoing_handler);
             found.events = events_at_start_over(history, record, &options);

@@ -18,7 +18,7 @@ impl<'a> Walk<'a> {
         record: &InstanceRecord,
     ) -> Outcome {
         let treatment = match self.family.state_of_handler(handler) {
-            _ if record.is_waived => return Outcome::Unchanged,
+            _ if record.is_waived() => return Outcome::Unchanged,
             _ if self.family.request.is_outdated => {
                 Treatment::NeedsPerson(Problem::OutdatedHandler)
             }

@@ -73,6 +73,8 @@ struct Member {
     /// Whether the operator has chosen it, or one of its ancestors.
     is_chosen: bool,
     found: Diagnosis,
+    /// The record of `found`.
+    record: Option<InstanceRecord>,
     /// For each of `found.children`, its member. `None` if the child is not examined.
     children: Vec<Option<usize>>,
     /// The member of its handler, if the undoing is due.
@@ -81,7 +83,7 @@ struct Member {
 
 impl Member {
     fn record(&self) -> Option<&InstanceRecord> {
-        self.found.record.as_deref()
+        self.record.as_ref()
     }
 
     /// Why it cannot continue, or take failures back.
@@ -119,7 +121,7 @@ impl Family {
     }
 
     /// Adds the answer to the first open query.
-    pub fn add(&mut self, found: Diagnosis) {
+    pub fn add(&mut self, mut found: Diagnosis) {
         let index = self.answered;
         self.answered += 1;
         let member = &self.members[index];
@@ -129,8 +131,9 @@ impl Family {
             || found.is_match
             || found.is_undoing_handler
             || self.request.line.last() == Some(&id);
-        let record = found.record.as_deref();
-        let stays_untouched = index > 0 && record.is_some_and(|it| it.phase() == Phase::Completed);
+        let record = found.record.take().map(|stored| InstanceRecord::from(*stored));
+        let stays_untouched =
+            index > 0 && record.as_ref().is_some_and(|it| it.phase() == Phase::Completed);
         let mut children = Vec::new();
         for child in &found.children {
             let may_be_chosen = is_chosen
@@ -146,11 +149,11 @@ impl Family {
                 self.push(Member { id, parent, level, is_chosen, ..Default::default() })
             }));
         }
-        let handler = record.and_then(InstanceRecord::due_handler).cloned();
+        let handler = record.as_ref().and_then(InstanceRecord::due_handler).cloned();
         let handler = handler.map(|id| self.push(Member { id, level, ..Default::default() }));
         let member = &mut self.members[index];
         (member.is_chosen, member.children, member.handler) = (is_chosen, children, handler);
-        member.found = found;
+        (member.found, member.record) = (found, record);
     }
 
     fn push(&mut self, member: Member) -> usize {

@@ -48,14 +48,14 @@ impl<'a> Facts<'a> {
         };
         let is_compensated = member.is_chosen
             && !is_stopped_on_purpose
-            && record.handler.as_ref().is_some_and(|it| it.undoes)
+            && record.handler().is_some_and(|it| it.undoes)
             && matches!(compensation, Undoing::Running | Undoing::Due(_) | Undoing::Complete);
         let is_repaired = family.is_repaired(record);
         let start_over = match gate {
             Gate::Closed(problem) => Err(problem),
             Gate::Soon | Gate::Unneeded => Err(Problem::ParentStays),
             Gate::Open if is_repaired => Err(Problem::FailedAgain),
-            Gate::Open if record.dropped_events > 0 => Err(Problem::EventsDropped),
+            Gate::Open if record.kept().dropped() > 0 => Err(Problem::EventsDropped),
             Gate::Open => family.check_descendants(member),
         };
         Facts {

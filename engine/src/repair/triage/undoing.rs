@@ -27,11 +27,11 @@ pub(super) enum Readiness {
 
 impl Family {
     pub(super) fn undoing_of(&self, member: &Member, record: &InstanceRecord) -> Undoing<'_> {
-        let Some(handler) = &record.handler else { return Undoing::Untouched };
+        let Some(handler) = record.handler() else { return Undoing::Untouched };
         let is_complete = record.has_completed_undoing();
         let due = member.handler.map(|it| &self.members[it]);
         let has_begun_step = handler.has_begun_step
-            || due.and_then(Member::record).is_some_and(|it| it.has_begun_step);
+            || due.and_then(Member::record).is_some_and(|it| it.has_begun_step());
         // A rewind could continue it.
         let is_untouched =
             !has_begun_step && record.phase() == Phase::Failed && !record.is_stopped_on_purpose();
@@ -61,8 +61,8 @@ impl Family {
         };
         match record.phase() {
             // Its instance has yet to hear of the waiver.
-            _ if record.is_waived => Undoing::Running,
-            Phase::Failed if record.late_stop.is_some() => {
+            _ if record.is_waived() => Undoing::Running,
+            Phase::Failed if record.late_stop().is_some() => {
                 Undoing::Unclear(Problem::HandlerTerminated)
             }
             Phase::Failed if self.is_repaired(record) => {
@@ -132,6 +132,6 @@ impl Family {
         let FamilyRequest { attempt, now, .. } = self.request;
         // A clock that was far ahead must not block all later repairs.
         let latest = attempt.max(now.saturating_add(CLOCK_DIFFERENCE));
-        (attempt..=latest).contains(&record.last_repair)
+        (attempt..=latest).contains(&record.last_repair())
     }
 }

@@ -46,7 +46,7 @@ pub(super) struct Walk<'a> {
 pub(super) fn decide(family: &Family) -> FamilyPlan {
     let mut walk = Walk { family, result: FamilyPlan::default() };
     if let Some(top) = family.members.first() {
-        let has_parent = top.record().is_some_and(|it| it.parent.is_some());
+        let has_parent = top.record().is_some_and(|it| it.parent().is_some());
         let gate = if has_parent { Gate::Closed(Problem::ParentGone) } else { Gate::Open };
         if let Outcome::Plan(plan) = walk.visit(top, gate) {
             let options = RepairOptions { defers_children: true, ..family.request.options.clone() };
@@ -77,7 +77,7 @@ impl<'a> Walk<'a> {
             }
             Phase::Terminating | Phase::Cancelling => Outcome::Unchanged,
             _ if member.found.is_undoing_handler => self.visit_handler(member, record),
-            Phase::Stopping | Phase::Undoing => self.wait(member, record, gate),
+            Phase::Stopping | Phase::Compensating => self.wait(member, record, gate),
             // Its end, or the repair of an earlier pass, is on its way.
             _ if gate == Gate::Soon => self.wait(member, record, gate),
             Phase::Failed | Phase::Terminated | Phase::Cancelled => {
@@ -132,7 +132,7 @@ impl<'a> Walk<'a> {
         }
         let may_go_on = member.is_chosen && !record.is_stopped_on_purpose();
         let is_undone =
-            record.phase().is_being_undone() || record.handler.as_ref().is_some_and(|it| it.undoes);
+            record.phase().is_being_undone() || record.handler().is_some_and(|it| it.undoes);
         let may_start_over = may_go_on
             && is_undone
             && self.family.request.starts_over
@@ -175,7 +175,7 @@ impl<'a> Walk<'a> {
         // Its next failure would cancel the children that have just gone on.
         if children.have_lasting_failure
             && !children.planned.is_empty()
-            && record.handler.as_ref().is_some_and(|it| it.undoes)
+            && record.handler().is_some_and(|it| it.undoes)
         {
             let treatment = Treatment::NeedsPerson(Problem::ParentStays);
             let stopped: Vec<_> = self
@@ -286,7 +286,7 @@ impl<'a> Walk<'a> {
     pub(super) fn plan(&self, member: &Member, way: RepairWay) -> RepairPlan {
         RepairPlan {
             way: way.into(),
-            generation: member.record().map_or(0, |it| it.generation),
+            generation: member.record().map_or(0, |it| it.generation()),
             children: Vec::new(),
             time: self.family.request.now.max(self.family.request.attempt),
             job: self.family.request.job,

@@ -141,7 +141,7 @@ fn a_termination_overtakes_the_backlog_and_a_reset_delivers_it() {
     assert_eq!(arrivals(&mut partition).len(), 0);
     assert_eq!(partition.state("o").orchestration_status(), Terminated);
     partition.reset_to_first_step("o");
-    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().backlog_events(), 10);
+    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().events().in_backlog(), 10);
     assert_eq!(arrivals(&mut partition), Vec::from_iter((0..30).map(|it| it.to_string())));
 }
 
@@ -171,7 +171,7 @@ fn commands_of_an_older_version_begin_no_backlog() {
     for _ in 0..3 {
         partition.propose(raise_event("o", "e", Some("x".repeat(1 << 20).into())));
     }
-    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().event_bytes, 0);
+    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().events().bytes(), 0);
     assert_eq!(partition.run_turn("o", Some(Failed)).len(), 3);
 }
 

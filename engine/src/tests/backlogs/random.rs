@@ -172,8 +172,12 @@ fn case(seed: u64) -> Counts {
                     };
                     assert!(partition.propose(Command::CompleteTurn(completion)).is_ok());
                     index_checks::check_index(&partition.rows);
-                    let backlog =
-                        read::head(&partition.rows, &key("o")).unwrap().backlog.unwrap_or_default();
+                    let backlog = read::head(&partition.rows, &key("o"))
+                        .unwrap()
+                        .events()
+                        .backlog()
+                        .cloned()
+                        .unwrap_or_default();
                     counts.add("end of a pause", backlog.has_waited.into());
                     counts.add("timer in a backlog", (backlog.first_timer > 0).into());
                 }

@@ -12,7 +12,7 @@ impl TestPartition {
     #[track_caller]
     fn expect_deadline_in(&mut self, seconds: i64) {
         self.wait(seconds - 1);
-        assert_eq!(self.settled("d").cancel, None);
+        assert_eq!(self.settled("d").cancel(), None);
         self.wait(1);
         assert_eq!(self.handler_input("d")["cause"], "deadline");
     }
@@ -35,7 +35,7 @@ fn a_deadline_counts_from_the_planned_start_and_skips_older_instances_and_handle
     partition.expect_deadline_in(150);
     partition.wait(1000);
     for instance in [partition.handler_of("d"), "o".into()] {
-        assert_eq!(partition.settled(&instance).cancel, None);
+        assert_eq!(partition.settled(&instance).cancel(), None);
     }
 }
 
@@ -63,7 +63,7 @@ fn only_a_longer_or_removed_rule_applies_to_an_existing_instance() {
     let mut partition = with_deadline(None);
     partition.set_deadline(None);
     partition.wait(1000);
-    assert_eq!((partition.settled("d").cancel, read::next_due(&partition.rows)), (None, None));
+    assert_eq!((partition.settled("d").cancel(), read::next_due(&partition.rows)), (None, None));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_deadline_waits_for_a_resume_and_for_the_end_of_a_freeze() {
         partition.propose(stop);
         partition.wait(1000);
         partition.fire_timers();
-        assert_eq!(partition.settled("d").cancel, None);
+        assert_eq!(partition.settled("d").cancel(), None);
         assert!(partition.propose(go_on).effects.contains(&Effect::TimerSet { due: 101 * SECOND }));
         partition.wait(0);
         assert_eq!(partition.settled("d").status(), Terminated);

@@ -63,7 +63,9 @@ impl TestPartition {
 
     /// Takes the turn after a repair in each parent. Its code only waits for its children, so they go on.
     fn await_children(&mut self) {
-        let is_parent = |(_, it): &(InstanceKey, InstanceRecord)| it.has_deferred_children;
+        let is_parent = |(_, it): &(InstanceKey, InstanceRecord)| {
+            crate::state::StoredInstance::from(it.clone()).has_deferred_children
+        };
         while let Some((at, _)) = INSTANCES.with(()).rows(&self.rows).into_iter().find(is_parent) {
             self.answer(&at.instance, Vec::new());
         }
@@ -105,7 +107,7 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
             "failed" => drop(partition.answer("a", vec![fail("SomeHaveFailed")])),
             _ => {}
         }
-        let untouched = ["ok", "open"].map(|it| partition.record(it).generation);
+        let untouched = ["ok", "open"].map(|it| partition.record(it).generation());
 
         let first = [
             ("early", Continues),
@@ -124,8 +126,11 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
         partition.pass(request(&["a"], true, 2), &[("due", StartsOver), ("a", Continues)]);
 
         let restarted = partition.record("due");
-        assert_eq!((restarted.history_events, restarted.earlier.len()), (0, 1));
-        assert_eq!(["ok", "open"].map(|it| partition.record(it).generation), untouched);
+        assert_eq!(
+            (restarted.history().events(), restarted.earlier().predecessors().len()),
+            (0, 1)
+        );
+        assert_eq!(["ok", "open"].map(|it| partition.record(it).generation()), untouched);
         for id in ["early", "due", "undone", "open"] {
             partition.answer(id, end(Completed));
         }
@@ -366,7 +371,10 @@ fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
         assert_eq!(preview.handler_steps.len(), usize::from(goes_on_after_failure));
         partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
         let record = partition.record(&handler);
-        assert_eq!((record.history_events == 0, record.earlier.len()), (goes_on_after_failure, 1));
+        assert_eq!(
+            (record.history().events() == 0, record.earlier().predecessors().len()),
+            (goes_on_after_failure, 1)
+        );
         assert!(!partition.try_restart("a"), "the undoing is still due");
     }
 }
@@ -383,7 +391,7 @@ fn a_handler_that_refuses_a_rewound_instance_does_not_block_it() {
     partition.answer(&handler, end(Failed));
     partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(FailedAgain))]);
     partition.pass(request(&["a"], false, 2), &[("a", Continues)]);
-    assert!(partition.record(&handler).is_waived);
+    assert!(partition.record(&handler).is_waived());
 }
 
 #[test]
@@ -431,6 +439,9 @@ fn a_running_parent_keeps_its_deadline_its_timers_and_its_unread_events() {
     partition.now += 100 * SECOND;
     partition.execute(partition.plan_pass(request(&["a"], false, 1)));
     let after = partition.record("a");
-    assert!(before.deadline.is_some() && before.generation != after.generation);
-    assert_eq!((after.deadline, after.raised_events, after.pending), (before.deadline, 1, 2));
+    assert!(before.deadline().is_some() && before.generation() != after.generation());
+    assert_eq!(
+        (after.deadline(), after.events().unprocessed(), after.steps().pending()),
+        (before.deadline(), 1, 2)
+    );
 }

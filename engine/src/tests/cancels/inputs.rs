@@ -53,7 +53,7 @@ fn the_input_never_changes() {
     );
     assert_eq!(
         partition.handler_text("o"),
-        expected.replace("ID", &partition.settled("o").execution_id)
+        expected.replace("ID", partition.settled("o").execution_id())
     );
 }
 
@@ -78,7 +78,7 @@ fn a_completed_child_lists_its_steps_and_starts_no_handler() {
     partition.take_turn("child", vec![action(2, complete(Completed))]);
     partition.cancel("o", 60);
     assert_eq!(statuses(&partition.handler_input("o")["steps"][0]), ["completed"]);
-    assert_eq!(partition.settled("child").handler, None);
+    assert_eq!(partition.settled("child").handler(), None);
 }
 
 #[test]

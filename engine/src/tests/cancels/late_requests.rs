@@ -52,7 +52,7 @@ fn a_cancellation_is_refused_if_its_handler_can_no_longer_start() {
     let (mut partition, _) = with_steps("n", end(Failed));
     let cancel = Cancel { at: key("o"), reason: None, grace: 0 };
     assert!(!partition.propose(Command::Cancel(cancel)).is_ok());
-    assert_eq!(partition.record("o").late_stop, None);
+    assert_eq!(partition.record("o").late_stop(), None);
 }
 
 #[test]

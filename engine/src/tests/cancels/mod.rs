@@ -106,7 +106,7 @@ impl TestPartition {
     }
 
     fn handler_of(&mut self, instance: &str) -> String {
-        self.settled(instance).handler.expect("the instance has a handler").instance
+        self.settled(instance).handler().expect("the instance has a handler").instance.clone()
     }
 
     fn handler_text(&mut self, instance: &str) -> String {
@@ -120,7 +120,7 @@ impl TestPartition {
 
     fn instance_names(&mut self) -> Vec<String> {
         self.settle();
-        INSTANCES.with(()).values(&self.rows).into_iter().map(|it| it.name).collect()
+        INSTANCES.with(()).values(&self.rows).into_iter().map(|it| it.name().to_owned()).collect()
     }
 }
 
@@ -223,12 +223,12 @@ fn a_handler_and_its_descendants_start_no_handler_even_after_a_restart() {
     let (mut partition, _) = with_steps("*", vec![action(1, complete(Failed))]);
     let handler = partition.handler_of("o");
     for _ in 0..2 {
-        assert_eq!(partition.settled("o").handler.unwrap().status(), Running);
+        assert_eq!(partition.settled("o").handler().unwrap().status(), Running);
         partition.take_turn(&handler, vec![child(1)]);
         partition.take_turn("child", vec![action(1, complete(Failed))]);
         partition.take_turn(&handler, vec![action(2, complete(Failed))]);
         assert_eq!(partition.instance_names(), ["C", "N", "tell"]);
-        assert_eq!(partition.settled("o").handler.unwrap().status(), Failed);
+        assert_eq!(partition.settled("o").handler().unwrap().status(), Failed);
         partition.propose(Command::Restart(command::Restart {
             hub: HUB,
             instance: handler.clone(),

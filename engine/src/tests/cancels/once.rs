@@ -43,7 +43,7 @@ fn no_start_replaces_an_instance_until_its_purge() {
     for status in [Running, Completed, Failed, Terminated] {
         let mut partition = with_once(TestPartition::upgraded(), "*");
         partition.answer("a", if status == Running { Vec::new() } else { end(status) });
-        let generation = partition.record("a").generation;
+        let generation = partition.record("a").generation();
         for request in [start_request("a"), replacement()] {
             assert_eq!(
                 partition.start(request).result,
@@ -52,7 +52,7 @@ fn no_start_replaces_an_instance_until_its_purge() {
         }
         assert!(!partition.try_restart("a"));
         assert_eq!(partition.event_with_start(), status == Running);
-        assert_eq!(partition.record("a").generation, generation);
+        assert_eq!(partition.record("a").generation(), generation);
         if status != Running {
             assert!(partition.try_purge("a", false) && partition.start(start_request("a")).is_ok());
         }
@@ -99,7 +99,7 @@ fn a_starting_event_that_the_last_turn_has_missed_begins_no_next_run() {
     assert!(partition.event_with_start());
     partition.complete_turn(&turn.id, end(Completed));
     let record = partition.record("a");
-    assert_eq!((record.status(), record.kept_events), (Completed, 1));
+    assert_eq!((record.status(), record.kept().count()), (Completed, 1));
 }
 
 #[test]

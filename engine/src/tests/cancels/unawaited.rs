@@ -23,7 +23,7 @@ impl TestPartition {
     fn open_and_dropped(&self) -> (usize, u64) {
         (
             TASKS.with(()).keys(&self.rows).len(),
-            self.record("a").unawaited.map_or(0, |it| it.dropped_count),
+            self.record("a").unawaited().map_or(0, |it| it.dropped_count),
         )
     }
 }
@@ -147,6 +147,6 @@ fn an_operator_resends_and_ends_an_activity_whose_generation_has_ended() {
             );
             mail = mail.next_attempt();
         }
-        assert_eq!(partition.record("a").unawaited.map_or(0, |it| it.carried), 0);
+        assert_eq!(partition.record("a").unawaited().map_or(0, |it| it.carried), 0);
     }
 }

@@ -47,7 +47,7 @@ fn each_kind_of_end_awaits_the_steps_and_then_any_end_of_the_handler() {
             }
         }
         for activity in &open {
-            assert_eq!(partition.settled("a").handler, None);
+            assert_eq!(partition.settled("a").handler(), None);
             partition.complete_activity(activity, "1");
         }
         let input = partition.handler_input("a");
@@ -75,7 +75,7 @@ fn each_kind_of_end_awaits_the_steps_and_then_any_end_of_the_handler() {
         partition.answer(&handler, end(of_handler));
         let ended = partition.settled("a");
         assert_eq!(ended.status(), if cause == "failed" { Failed } else { Terminated });
-        assert_eq!(ended.cancel.is_some(), cause == "cancelled");
+        assert_eq!(ended.cancel().is_some(), cause == "cancelled");
         assert_eq!(partition.instance_names(), ["N", "undo", "C"]);
         assert_eq!(read::oldest_undoings(&partition.rows), []);
         partition.check_replay();
@@ -97,7 +97,12 @@ fn a_failure_has_the_same_history_with_and_without_an_undoing() {
         let events: Vec<_> =
             partition.history("a").into_iter().map(|it| (it.event_id, it.event_type)).collect();
         let record = partition.settled("a");
-        (events, record.last_chunk, record.kept_events, partition.state("a").failure_details)
+        (
+            events,
+            record.history().last_chunk(),
+            record.kept().count(),
+            partition.state("a").failure_details,
+        )
     });
     assert_eq!(plain, undone);
 }
@@ -188,7 +193,7 @@ fn a_parent_awaits_the_undoing_of_its_child_beyond_the_grace_unless_it_is_termin
         for _ in 0..3 {
             partition.wait(1000);
         }
-        assert_eq!(partition.settled("a").handler, None);
+        assert_eq!(partition.settled("a").handler(), None);
         match is_terminated {
             true => drop(partition.propose(terminate("a", None, false))),
             false => partition.undo("c"),
@@ -259,13 +264,13 @@ fn only_a_client_ends_the_wait_for_a_step_and_a_step_of_the_last_turn_then_count
     partition.answer("a", [vec![child(1, "c")], end(Completed)].concat());
     partition.answer("c", [vec![schedule_activity(1)], end(Failed)].concat());
     for instance in ["a", "c"] {
-        assert_eq!(partition.settled("c").handler, None);
+        assert_eq!(partition.settled("c").handler(), None);
         partition.propose(terminate(instance, None, true));
         partition.settle();
         partition.wait(1);
     }
     assert_eq!(statuses(&partition.handler_input("c")), ["unknown"]);
-    assert_eq!(partition.record("c").unawaited.unwrap().dropped, [1]);
+    assert_eq!(partition.record("c").unawaited().unwrap().dropped, [1]);
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn a_refused_rewind_waives_nothing() {
     let mut partition = with_handler("n", true);
     let handler = partition.leave_due("a", true, Failed);
     assert!(!partition.try_rewind("a"));
-    assert!(!partition.settled(&handler).is_waived);
+    assert!(!partition.settled(&handler).is_waived());
 }
 
 #[test]
@@ -200,9 +200,9 @@ fn a_repeated_termination_waits_for_the_running_step_and_its_option_counts() {
         partition.propose(Command::Terminate(command::Terminate { hub: HUB, request }));
         partition.wait(1);
         let waiting = partition.settled("a");
-        assert_eq!((waiting.status(), waiting.handler), (Running, None));
+        assert_eq!((waiting.status(), waiting.handler()), (Running, None));
         partition.complete_activity(&charge, "");
-        assert_eq!(partition.settled("a").handler.is_none(), no_handler);
+        assert_eq!(partition.settled("a").handler().is_none(), no_handler);
     }
 }
 
@@ -215,7 +215,7 @@ fn a_termination_of_a_child_does_not_end_the_wait_of_its_terminated_parent() {
     partition.answer("a", end(Terminated));
     partition.propose(terminate("c", None, false));
     partition.wait(1);
-    assert_eq!(partition.settled("a").handler, None);
+    assert_eq!(partition.settled("a").handler(), None);
     partition.complete_activity(&charge, "");
-    assert!(partition.settled("a").handler.is_some());
+    assert!(partition.settled("a").handler().is_some());
 }

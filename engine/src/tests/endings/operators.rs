@@ -57,7 +57,7 @@ impl EndingSimulation {
             self.counts.add("reset to the end", 1);
             assert!(old.requested_cancel().is_none(), "the cancelled {instance} goes on");
             assert!(
-                !old.handler.is_some_and(|it| it.has_begun_step),
+                !old.handler().is_some_and(|it| it.has_begun_step),
                 "{instance} goes on after its handler"
             );
         }
@@ -71,7 +71,7 @@ impl EndingSimulation {
         let command = ControlStep {
             hub: HUB,
             instance: instance.clone(),
-            generation: self.record(&instance).unwrap_or_default().generation,
+            generation: self.record(&instance).unwrap_or_default().generation(),
             control: StepControl::Drop.into(),
             event_hash: event.hash,
             ..Default::default()
@@ -126,27 +126,27 @@ impl EndingSimulation {
     fn random_plan(&mut self, instance: &str, levels: u32) -> RepairPlan {
         let record = self.record(instance).unwrap_or_default();
         let way = match record.is_terminal() {
-            false if !record.has_run => RepairWay::Report,
+            false if !record.has_run() => RepairWay::Report,
             false => RepairWay::TakeBack,
             true if self.random.one_in(3) => RepairWay::StartOver,
             true => RepairWay::Continue,
         };
         let mut children = Vec::new();
-        let known = read::children(self.rows_of(instance), &key(instance), record.generation);
+        let known = read::children(self.rows_of(instance), &key(instance), record.generation());
         for (item, child) in known {
             if levels > 0 && !self.random.one_in(3) {
                 let plan = self.random_plan(&child.instance, levels - 1);
                 children.push(PlannedChild { number: item.number, plan });
             }
         }
-        let generation = record.generation;
+        let generation = record.generation();
         RepairPlan { way: way.into(), generation, children, time: self.now, job: 0 }
     }
 
     fn waive_a_handler(&mut self) {
         let handlers = self.state.records.iter().filter(|(_, it)| it.is_handler());
         let handlers: Vec<_> =
-            handlers.map(|(id, it)| (id.clone(), it.handler_of.clone())).collect();
+            handlers.map(|(id, it)| (id.clone(), it.handler_of().map(str::to_owned))).collect();
         if !handlers.is_empty() {
             let (handler, handled) = self.random.pick(&handlers).clone();
             let waive = Waive { at: key(&handler), handled: handled.unwrap_or_default() };
@@ -236,7 +236,7 @@ impl EndingSimulation {
         let mut command = ControlStep {
             hub: HUB,
             instance: instance.into(),
-            generation: self.record(instance).unwrap_or_default().generation,
+            generation: self.record(instance).unwrap_or_default().generation(),
             step: self.random.below(3) as u32,
             control: self.random.below(4) as i32,
             ..Default::default()

@@ -11,9 +11,9 @@ use crate::state::message::{
 };
 use crate::state::{
     CancelRecord, CancelRequest, ChildRecord, Deadline, EndRules, HandlerRef, JobSpec,
-    MessageRecord, TerminationCascade,
+    MessageRecord, StoredInstance, TerminationCascade,
 };
-use crate::{Command, InstanceKey, InstanceRecord, TaskRecord};
+use crate::{Command, InstanceKey, TaskRecord};
 
 /// A field that is set to a message with an entry of its own.
 pub(super) fn set<T: Default>() -> Option<T> {
@@ -112,7 +112,7 @@ pub(super) fn records() -> Vec<Entry> {
         ),
         record(ReportPayload { name: "n".into(), json: Some("1".into()) }, &["0a016e 120131"]),
         record(
-            InstanceRecord {
+            StoredInstance {
                 cancel: set(),
                 deadline: set(),
                 handler: set(),

@@ -3,11 +3,11 @@
 use super::cancels::set;
 use super::commands::command;
 use super::{Entry, record};
+use crate::Command;
 use crate::command::{AdvanceJob, PlannedChild, RepairFamily, RepairPlan};
 use crate::repair::{DiagnosedChild, Diagnosis, GetDiagnosis, StepGroup};
-use crate::state::JobSpec;
 use crate::state::message::RewindMessage;
-use crate::{Command, InstanceRecord};
+use crate::state::{JobSpec, StoredInstance};
 
 pub(super) fn commands() -> Vec<Entry> {
     let repair = RepairFamily { reason: Some("a".into()), ..Default::default() };
@@ -43,7 +43,7 @@ pub(super) fn records() -> Vec<Entry> {
             &["0801 1002 1a021200 2003 2804"],
         ),
         record(PlannedChild { number: 1, ..Default::default() }, &["0801 1200"]),
-        record(InstanceRecord { last_repair: 1, ..Default::default() }, &["d00701"]),
+        record(StoredInstance { last_repair: 1, ..Default::default() }, &["d00701"]),
         record(
             RewindMessage {
                 plan: set(),

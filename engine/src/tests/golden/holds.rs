@@ -4,14 +4,13 @@ use bytes::Bytes;
 
 use super::cancels::set;
 use super::{Entry, record};
-use crate::InstanceRecord;
 use crate::command::{CompleteTurn, ControlStep, HoldTurn, RepairOptions};
 use crate::read::{
     FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, ListNotes,
     QueuedEvent, QueuedEventsAnswer, StateAnswer,
 };
 use crate::repair::Hazards;
-use crate::state::{EarlierExecution, Hold};
+use crate::state::{EarlierExecution, Hold, StoredInstance};
 
 pub(super) fn records() -> Vec<Entry> {
     let group = HoldGroup {
@@ -61,7 +60,7 @@ pub(super) fn records() -> Vec<Entry> {
             CompleteTurn { kept_generations: Some(3), ..Default::default() },
             &["0a00 a201020803"],
         ),
-        record(InstanceRecord { kept_generations, ..Default::default() }, &["920800"]),
+        record(StoredInstance { kept_generations, ..Default::default() }, &["920800"]),
         record(RepairOptions { to_end: true, ..Default::default() }, &["4801"]),
     ]
 }

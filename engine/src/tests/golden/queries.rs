@@ -15,8 +15,9 @@ use crate::read::{
     ListedEntity, LockParty, OpenActivity, OpenCall, OpenSteps, RepeatedFailure, TreeNode,
     TreeNodeRef,
 };
+use crate::state::StoredInstance;
 use crate::state::message::ChildRef;
-use crate::{InstanceKey, InstanceRecord, ListCursor};
+use crate::{InstanceKey, ListCursor};
 
 fn at() -> InstanceKey {
     InstanceKey::new(1, "o1")
@@ -130,7 +131,7 @@ fn listed() -> ListedEntity {
 
 /// Returns the table entries for all queries and responses.
 pub(crate) fn table() -> Vec<Entry> {
-    let instance = InstanceRecord { name: "N".into(), ..Default::default() };
+    let instance = StoredInstance { name: "N".into(), ..Default::default() };
     vec![
         record(at(), &["0801 12026f31"]),
         record(cursor(), &["08fbffffffffffffffff01 12026f31"]),

@@ -16,8 +16,8 @@ use crate::state::message::{
     TerminateMessage,
 };
 use crate::state::{
-    ChildRecord, DeletedHubRecord, DeliveredRecord, HubRecord, InstanceRecord, MessageRecord,
-    RetentionRecord, Suspension, TaskRecord, TerminationCascade, TimerKind, TimerRecord,
+    ChildRecord, DeletedHubRecord, DeliveredRecord, HubRecord, MessageRecord, RetentionRecord,
+    StoredInstance, Suspension, TaskRecord, TerminationCascade, TimerKind, TimerRecord,
     encode_chunk,
 };
 
@@ -141,7 +141,7 @@ pub(crate) fn table() -> Vec<Entry> {
             "0801 1007 18959a97ece39fe7cb17 2207080110ac021800",
             "0801 1007 18959a97ece39fe7cb17 2207080110ac021800 2a060a0161120162",
         ]),
-        record(InstanceRecord {
+        record(StoredInstance {
             format: 1,
             name: "Hello".into(),
             version: Some("v1".into()),
@@ -197,7 +197,7 @@ pub(crate) fn table() -> Vec<Entry> {
              f20109088080808080201006 fa01070a050a036f7574 82020302ac02 880201 c00203 900307 980308 \
              e203140a02733112044061403112044062403118012009 b204070a017310021803"
         ]),
-        record(InstanceRecord { start_id: Some("e0".into()), ..Default::default() }, &["b205026530"]),
+        record(StoredInstance { start_id: Some("e0".into()), ..Default::default() }, &["b205026530"]),
         record(recursion(), &["0a050a036f7574"]),
         record(DeletedHubRecord { format: 1, id: 7, name: "orders".into(), deleted: TIME, ..Default::default() }, &["0801 1007 1a066f7264657273 20959a97ece39fe7cb17"]),
         record(ChildRecord {

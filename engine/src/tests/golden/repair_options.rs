@@ -2,6 +2,7 @@
 
 use super::commands::{HUB, failure};
 use super::{Entry, TIME, record};
+use crate::InstanceKey;
 use crate::command::{Repair, RepairOptions, StepResult};
 use crate::event::SenderExtension;
 use crate::read::{GetParent, ListFilter, ParentAnswer, TreeNode};
@@ -9,15 +10,14 @@ use crate::repair::{
     Compensation, GetNextAttempts, GetRepair, Hazards, NextAttemptsAnswer, RepairAnswer, StepGroup,
 };
 use crate::state::message::{ParentRef, RewindMessage, StartMessage};
-use crate::state::{ChildRecord, JobSpec, MessageRecord, NextAttempt};
-use crate::{InstanceKey, InstanceRecord};
+use crate::state::{ChildRecord, JobSpec, MessageRecord, NextAttempt, StoredInstance};
 
 pub(super) fn renewals_and_hazards() -> Vec<Entry> {
     let steps = || vec![Default::default()];
     vec![
         record(RepairOptions { renews_timers: true, ..Default::default() }, &["3801"]),
         record(
-            InstanceRecord { renewed_timers: [(1, 2)].into(), ..Default::default() },
+            StoredInstance { renewed_timers: [(1, 2)].into(), ..Default::default() },
             &["9a060408011002"],
         ),
         record(
@@ -69,7 +69,7 @@ pub(super) fn records() -> Vec<Entry> {
         timer_id: Some(6),
         task_id: 7,
     };
-    let instance = InstanceRecord {
+    let instance = StoredInstance {
         kept_events: 2,
         keeps_results: true,
         kept_bytes: 9,

@@ -2,14 +2,15 @@
 
 use super::cancels::set;
 use super::{Entry, record};
+use crate::EventExtension;
 use crate::command::{CompleteTurn, RepairOptions, SendEvent};
 use crate::read::{EndState, OpenSteps, RetryProgress, TreeNode};
 use crate::repair::{DiagnosedChild, Diagnosis, Hazards, StepGroup};
 use crate::state::message::{ChildRef, MessageBody, StartMessage};
 use crate::state::{
-    ChildRecord, HandlerRef, LateStop, MessageRecord, RepairTurn, RepeatedStep, Retry, TimerRecord,
+    ChildRecord, HandlerRef, LateStop, MessageRecord, RepairTurn, RepeatedStep, Retry,
+    StoredInstance, TimerRecord,
 };
-use crate::{EventExtension, InstanceRecord};
 
 pub(super) fn records() -> Vec<Entry> {
     let groups = || vec![StepGroup::default()];
@@ -22,7 +23,7 @@ pub(super) fn records() -> Vec<Entry> {
     };
     let step =
         RepeatedStep { id: 1, name_hash: 2, input_hash: 3, turn: 4, failure: set(), attempts: 6 };
-    let instance = InstanceRecord {
+    let instance = StoredInstance {
         reports_ends: true,
         unanswered_timer: Some(1),
         overtaken_below: 2,
@@ -50,7 +51,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(turn, &["0a00 1002 1801 2001 2801"]),
         record(step, &["0801 110200000000000000 190300000000000000 2004 2a00 3006"]),
         record(instance, &["e80701 f207020801 f80702 820800"]),
-        record(InstanceRecord { lacks_requests: true, ..Default::default() }, &["880801"]),
+        record(StoredInstance { lacks_requests: true, ..Default::default() }, &["880801"]),
         record(diagnosis, &["5a00 6001 6a00 7200 7a00 820100"]),
         record(child, &["1a00 3801 4001 4801"]),
         record(CompleteTurn { reports_ends: true, ..Default::default() }, &["0a00 980101"]),
@@ -71,7 +72,7 @@ pub(super) fn records() -> Vec<Entry> {
 
 pub(super) fn late_requests() -> Vec<Entry> {
     let instance =
-        InstanceRecord { late_stop: set(), events_of_handler: Some(1), ..Default::default() };
+        StoredInstance { late_stop: set(), events_of_handler: Some(1), ..Default::default() };
     let node = TreeNode {
         has_failed: true,
         is_below_handler: true,

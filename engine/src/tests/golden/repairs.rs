@@ -13,9 +13,9 @@ use crate::repair::{ChildCheck, GetRepair, RepairAnswer, StepGroup, StepRef};
 use crate::state::message::{MessageBody, ParentRef, RewindMessage, TerminateChildrenMessage};
 use crate::state::{
     ChildIndex, EarlierExecution, Hold, Intervention, JobSpec, MessageRecord, SkippedInstance,
-    WorkLimit,
+    StoredInstance, WorkLimit,
 };
-use crate::{Command, InstanceKey, InstanceRecord};
+use crate::{Command, InstanceKey};
 
 fn step() -> StepRef {
     StepRef { number: Some(3), name: "A".into() }
@@ -82,7 +82,7 @@ pub(super) fn records() -> Vec<Entry> {
         Hold { since: TIME, failure: failure(), ..Default::default() },
         Intervention { step: 3, control: 1, time: TIME },
     );
-    let instance = InstanceRecord {
+    let instance = StoredInstance {
         earlier: vec![Default::default()],
         first_generation: Some(0),
         hold: Some(Box::default()),
@@ -182,7 +182,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(condition, &["0804 12016b 1a050a01611001"]),
         record(pattern, &["0a0161 1001"]),
         record(AdvanceJob { marks_instances: true, ..Default::default() }, &["12040a021001 5001"]),
-        record(InstanceRecord { last_job: 2, ..Default::default() }, &["a80502"]),
+        record(StoredInstance { last_job: 2, ..Default::default() }, &["a80502"]),
         record(CountsAnswer { held: 3, ..Default::default() }, &["0a00 2003"]),
     ]
 }

@@ -12,7 +12,7 @@ use crate::command::{
 use crate::event::StartExtension;
 use crate::read::{GetCompletedRun, GetRequestKey, RequestKeyAnswer};
 use crate::state::{
-    Backlog, EarlierExecution, InstanceRecord, KeyRecord, KeyUsage, Operation, TimerKind,
+    Backlog, EarlierExecution, KeyRecord, KeyUsage, Operation, StoredInstance, TimerKind,
     TimerRecord,
 };
 use crate::{Command, InstanceKey, Rejection, Reply};
@@ -141,7 +141,7 @@ pub(super) fn records() -> Vec<Entry> {
         ),
         record(CompleteTurn { resends_events: true, ..Default::default() }, &["0a00 900101"]),
         record(
-            InstanceRecord { next_custom_status: Some("s".into()), ..Default::default() },
+            StoredInstance { next_custom_status: Some("s".into()), ..Default::default() },
             &["f205030a0173"],
         ),
         record(
@@ -172,7 +172,7 @@ pub(super) fn records() -> Vec<Entry> {
         ),
         record(EarlierExecution { start_id: Some("s".into()), ..Default::default() }, &["4a0173"]),
         record(
-            InstanceRecord {
+            StoredInstance {
                 event_bytes: 1,
                 backlog: Some(Default::default()),
                 open_calls: 2,

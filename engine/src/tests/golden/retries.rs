@@ -8,8 +8,8 @@ use crate::read::{
     DetailsAnswer, ListRetries, ListedRetry, OpenSteps, RetriedActivity, RetriedStep,
     RetriesAnswer, RetryProgress,
 };
-use crate::state::{IndexedRetry, Retry};
-use crate::{Command, EventExtension, InstanceRecord, TaskRecord};
+use crate::state::{IndexedRetry, Retry, StoredInstance};
+use crate::{Command, EventExtension, TaskRecord};
 
 pub(super) fn commands() -> Vec<Entry> {
     vec![
@@ -31,8 +31,8 @@ pub(super) fn records() -> Vec<Entry> {
         ),
         record(IndexedRetry { number: 1, name: "a".into() }, &["0801 120161"]),
         record(TaskRecord { retry: set(), ..Default::default() }, &["ca04021a00"]),
-        record(InstanceRecord { retries_from: 1, ..Default::default() }, &["a80701"]),
-        record(InstanceRecord { overtaken_tasks: vec![1], ..Default::default() }, &["c2070101"]),
+        record(StoredInstance { retries_from: 1, ..Default::default() }, &["a80701"]),
+        record(StoredInstance { overtaken_tasks: vec![1], ..Default::default() }, &["c2070101"]),
         record(CompleteActivity { retry_for: Some(6), ..Default::default() }, &["0a00 3006"]),
         record(EventExtension { attempts: 2, ..Default::default() }, &["98b51802"]),
         record(

@@ -10,8 +10,8 @@ use crate::state::history::KEYED_BY_GENERATION;
 use crate::state::keys::Value as _;
 use crate::state::terms::term_rows;
 use crate::state::tombstone::TombstoneRecord;
-use crate::state::{HistoryRows, TermIndex};
-use crate::{Command, InstanceKey, InstanceRecord};
+use crate::state::{HistoryRows, StoredInstance, TermIndex};
+use crate::{Command, InstanceKey};
 
 pub(super) fn commands() -> Vec<Entry> {
     vec![command(Command::IndexTerms, IndexTerms {}, &["0801920800"])]
@@ -51,9 +51,14 @@ pub(super) fn records() -> Vec<Entry> {
 #[test]
 fn keys_and_tombstones_never_change() {
     let at = InstanceKey::new(HUB, "o1");
-    let record =
-        InstanceRecord { name: "N".into(), created: 1, completed: Some(2), ..Default::default() };
-    let terms = Vec::from_iter(term_rows(&at, &record));
+    let record = StoredInstance {
+        name: "N".into(),
+        status: durahub_proto::wire::OrchestrationStatus::Completed.into(),
+        created: 1,
+        completed: Some(2),
+        ..Default::default()
+    };
+    let terms = Vec::from_iter(term_rows(&at, &record.into()));
     let tombstone = |whole, histories| TombstoneRecord { whole, histories }.to_row().to_vec();
     for (stored, expected) in [
         (terms[0].clone(), "30 00000007 3a6e0000 00 8000000000000001 6f310000"),

@@ -2,6 +2,7 @@
 
 use super::cancels::set;
 use super::{Entry, record};
+use crate::TaskRecord;
 use crate::command::{CompleteTurn, CreateHub};
 use crate::read::EndState;
 use crate::repair::{Hazards, RepairAnswer, UndoneBy};
@@ -10,9 +11,8 @@ use crate::state::message::{
 };
 use crate::state::{
     Ancestors, CancelRecord, CancelRequest, EarlierChildren, EndRules, HandlerRef, JobSpec,
-    MessageRecord, Receipt, Unawaited, Undoing,
+    MessageRecord, Receipt, StoredInstance, Unawaited, Undoing,
 };
-use crate::{InstanceRecord, TaskRecord};
 
 pub(super) fn records() -> Vec<Entry> {
     let texts = || vec!["a".to_owned()];
@@ -74,7 +74,7 @@ pub(super) fn records() -> Vec<Entry> {
             &["2805 320161 3a0161 4001 4809"],
         ),
         record(
-            InstanceRecord {
+            StoredInstance {
                 undoing: set(),
                 undone_with: "a".into(),
                 ancestors: set(),

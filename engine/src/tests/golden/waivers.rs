@@ -3,12 +3,12 @@
 use super::cancels::set;
 use super::commands::command;
 use super::{Entry, record};
+use crate::Command;
 use crate::command::{ControlStep, Waive};
 use crate::read::{DetailsAnswer, EndState, ListFilter, TreeNode, UnawaitedActivity};
 use crate::repair::{GetRepair, RepairAnswer};
 use crate::state::message::MessageBody;
-use crate::state::{EndRules, HandlerRef, MessageRecord};
-use crate::{Command, InstanceRecord};
+use crate::state::{EndRules, HandlerRef, MessageRecord, StoredInstance};
 
 pub(super) fn commands() -> Vec<Entry> {
     let waive = Waive { handled: "a".into(), ..Default::default() };
@@ -19,10 +19,10 @@ pub(super) fn records() -> Vec<Entry> {
     let text = || Some("a".to_owned());
     vec![
         record(
-            InstanceRecord { is_waived: true, hears_of_waiver: true, ..Default::default() },
+            StoredInstance { is_waived: true, hears_of_waiver: true, ..Default::default() },
             &["b00701 b80701"],
         ),
-        record(InstanceRecord { is_outdated: true, ..Default::default() }, &["c80701"]),
+        record(StoredInstance { is_outdated: true, ..Default::default() }, &["c80701"]),
         record(
             MessageRecord { body: text().map(MessageBody::HandlerOutdated), ..Default::default() },
             &["b2020161"],

@@ -32,7 +32,9 @@ impl LockSimulation {
                 // orchestration needs an event, so that it gets a turn.
                 let head = read::head(self.rows_of(&teller), &key(&teller));
                 if !is_busy
-                    && head.is_some_and(|it| !it.is_terminal() && it.critical_section.is_none())
+                    && head.is_some_and(|it| {
+                        !it.is_terminal() && it.steps().critical_section().is_none()
+                    })
                 {
                     self.wake(&teller);
                     is_busy = true;

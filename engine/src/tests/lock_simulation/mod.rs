@@ -300,7 +300,8 @@ impl LockSimulation {
     fn check_section(&self, teller: &str, generation: u64, view: &SectionView) {
         let owner = GenerationRef { instance: teller.into(), generation };
         let teller = read::head(self.rows_of(teller), &key(teller)).expect("the teller exists");
-        let section = teller.critical_section.expect("the teller is in a critical section");
+        let section =
+            teller.steps().critical_section().expect("the teller is in a critical section");
         assert_eq!(section.id, view.id);
         for account in &view.accounts {
             let entity = read::entity(self.rows_of(account), &key(account));

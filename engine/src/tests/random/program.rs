@@ -96,7 +96,7 @@ impl Program {
 
     /// Returns the current generation of an instance. Returns 0 if the instance does not exist.
     fn generation(&self, name: &str) -> u64 {
-        read::head(&self.partition.rows, &key(name)).map_or(0, |record| record.generation)
+        read::head(&self.partition.rows, &key(name)).map_or(0, |record| record.generation())
     }
 
     /// Records that the activities of an ended generation no longer need results. The last `new` activities are exempt:

@@ -209,7 +209,7 @@ fn earlier_executions_stay_until_a_purge_or_a_restart() {
         Command::Restart(Restart { hub: HUB, instance: "a".into(), is_retry: false }),
     ] {
         let mut partition = TestPartition::with_instance();
-        let first = partition.record("a").generation;
+        let first = partition.record("a").generation();
         let stored = |partition: &mut TestPartition| {
             while read::sweep_due(&partition.rows) {
                 partition.propose(Command::Sweep(Sweep {}));

@@ -92,7 +92,11 @@ fn a_reset_forgets_the_events_of_forgotten_descendants_and_keeps_their_histories
     partition.answer("a", vec![child(1, "c")]);
     let child = partition.record("c");
     assert_eq!(
-        (child.status(), child.earlier.len(), child.earlier[0].status()),
+        (
+            child.status(),
+            child.earlier().predecessors().len(),
+            child.earlier().predecessors()[0].status()
+        ),
         (Pending, 1, Failed)
     );
 }

@@ -133,8 +133,8 @@ impl Simulation<World> {
     fn random_step(&mut self) {
         let (instance, record) = self.random.pick(&self.instances()).clone();
         match self.random.below(16) {
-            0..=4 => drop(self.run_turn(&instance, record.created)),
-            5..=9 => drop(self.run_activity(&instance, record.created)),
+            0..=4 => drop(self.run_turn(&instance, record.created())),
+            5..=9 => drop(self.run_activity(&instance, record.created())),
             10..=13 => self.random_delivery_step(20),
             14 => self.fire_timers(),
             _ => drop(self.send(&instance, raise_event(&instance, "go", None))),
@@ -147,9 +147,9 @@ impl Simulation<World> {
             let mut has_work = self.deliver_all();
             self.fire_timers();
             for (instance, record) in self.instances() {
-                let has_run = self.run_turn(&instance, record.created)
-                    | self.run_activity(&instance, record.created);
-                if !has_run && !record.is_terminal() && record.pending == 0 {
+                let has_run = self.run_turn(&instance, record.created())
+                    | self.run_activity(&instance, record.created());
+                if !has_run && !record.is_terminal() && record.steps().pending() == 0 {
                     self.send(&instance, raise_event(&instance, "go", None)).unwrap();
                 }
                 has_work |= has_run || !record.is_terminal();
@@ -237,8 +237,9 @@ fn run_case(seed: u64) -> Counts {
         let all = stored_histories(world.rows_of(&instance)).into_iter();
         let stored: BTreeSet<_> =
             all.filter(|(at, _)| at.instance == instance).map(|it| it.1).collect();
-        let earlier = record.earlier.iter().chain(&record.replaced_runs);
-        let listed = earlier.map(|it| it.generation).chain([record.generation]);
+        let earlier =
+            record.earlier().predecessors().iter().chain(record.earlier().replaced_runs());
+        let listed = earlier.map(|it| it.generation).chain([record.generation()]);
         assert_eq!(
             stored,
             listed.collect(),

@@ -48,7 +48,7 @@ fn a_filter_finds_a_step_until_its_retry_has_succeeded() {
 }
 
 fn control(partition: &mut TestPartition, control: StepControl, result: &str) -> bool {
-    let (generation, result) = (partition.record("a").generation, Some(result.into()));
+    let (generation, result) = (partition.record("a").generation(), Some(result.into()));
     let command = ControlStep {
         hub: HUB,
         instance: "a".into(),

@@ -45,7 +45,7 @@ fn case(seed: u64) -> Counts {
             if partition.next_turn("o").is_some() {
                 partition.run_turn("o", end);
             }
-            read::head(&partition.rows, &key("o")).map(|it| it.status)
+            read::head(&partition.rows, &key("o")).map(|it| it.status())
         });
         assert_eq!(statuses[0], statuses[1]);
         if random.below(30) == 0 {

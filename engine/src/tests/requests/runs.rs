@@ -84,7 +84,7 @@ fn an_execution_from_before_a_repair_outlasts_the_runs() {
         index_checks::check_index(&partition.rows);
     }
     assert_eq!(partition.expire_runs(Completed, i64::MAX), 19);
-    let earlier = read::head(&partition.rows, &key("o")).unwrap().earlier;
-    assert!(earlier.iter().map(|it| it.generation).eq([repaired.generation]));
+    let earlier = read::head(&partition.rows, &key("o")).unwrap().earlier().predecessors().to_vec();
+    assert!(earlier.iter().map(|it| it.generation).eq([repaired.generation()]));
     index_checks::check_index(&partition.rows);
 }

@@ -70,7 +70,7 @@ fn events_that_the_completed_run_has_not_seen_move_to_the_next_run() {
     let mut partition = partition();
     send(&mut partition, "a", &[]).unwrap();
     partition.run_turn("o", None);
-    let since = read::head(&partition.rows, &key("o")).unwrap().generation;
+    let since = read::head(&partition.rows, &key("o")).unwrap().generation();
     partition.raise_event("o", "checkout");
     let turn = partition.next_turn("o").unwrap();
     partition.raise_event("o", "for the old run");
@@ -83,7 +83,7 @@ fn events_that_the_completed_run_has_not_seen_move_to_the_next_run() {
 
     assert!(effects.contains(&Effect::InstanceChanged { at: key("o"), status: Completed }));
     let next = partition.state("o");
-    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().raised_events, 3);
+    assert_eq!(read::head(&partition.rows, &key("o")).unwrap().events().unprocessed(), 3);
     assert_eq!((next.orchestration_status(), next.input), (Pending, Some("start of b".into())));
     let state = GetState { at: key("o"), payloads: true, limit: 0 };
     let old = GetCompletedRun { state, since }.run(&partition.rows).state.unwrap();

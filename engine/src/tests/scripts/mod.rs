@@ -164,7 +164,8 @@ impl goldenscript::Runner for ScriptPartition {
             }
             "turn-of-handler" => {
                 let record = read::head(&self.partition.rows, &key(&args.next()?));
-                let handler = record.and_then(|it| it.handler).ok_or("no handler")?.instance;
+                let handler =
+                    record.and_then(|it| it.handler().cloned()).ok_or("no handler")?.instance;
                 Ok(self.take(&handler)? + &self.commit(&handler, &args)?)
             }
             "fail-turn" => {
@@ -175,7 +176,7 @@ impl goldenscript::Runner for ScriptPartition {
             "result" | "fail" => {
                 let instance = args.next()?;
                 let head = read::head(&self.partition.rows, &key(&instance));
-                let current = head.ok_or("no such instance")?.generation;
+                let current = head.ok_or("no such instance")?.generation();
                 let generation =
                     args.number("generation")?.map_or(current, |it| self.generation(it));
                 let number = parse_attempt(&args.next()?)?;
@@ -197,7 +198,7 @@ impl goldenscript::Runner for ScriptPartition {
             "lose" => {
                 let instance = args.next()?;
                 let head = read::head(&self.partition.rows, &key(&instance));
-                let generation = head.ok_or("no such instance")?.generation;
+                let generation = head.ok_or("no such instance")?.generation();
                 let number = args.next()?.parse()?;
                 let task = command::TaskId { hub: HUB, instance, generation, number };
                 let lost_deliveries = args.next()?.parse()?;
@@ -209,7 +210,7 @@ impl goldenscript::Runner for ScriptPartition {
             "end-pause" | "withdraw-attempt" => {
                 let instance = args.next()?;
                 let head = read::head(&self.partition.rows, &key(&instance));
-                let generation = head.ok_or("no such instance")?.generation;
+                let generation = head.ok_or("no such instance")?.generation();
                 let number = parse_attempt(&args.next()?)?;
                 let task = command::TaskId { hub: HUB, instance, generation, number };
                 Ok(self.propose(match command.name.as_str() {
@@ -421,7 +422,7 @@ impl ScriptPartition {
 
     fn children(&self, at: &InstanceKey) -> String {
         let rows = &self.partition.rows;
-        let generation = read::head(rows, at).map_or(0, |record| record.generation);
+        let generation = read::head(rows, at).map_or(0, |record| record.generation());
         let show = |(item, child): &(ActionKey, ChildRecord)| {
             let result = if child.has_result { ", has a result" } else { "" };
             format!("{}: {} of action {}{result}", item.number, child.instance, child.task_id)

@@ -112,8 +112,8 @@ fn scan(rows: &Rows, list: &ListFilter, newest_first: bool) -> Vec<ListCursor> {
     for (at, record) in INSTANCES.with(()).rows(rows) {
         if list.matches(rows, &at, &record) {
             let time = match list.order() {
-                ListOrder::Created => record.created,
-                ListOrder::Ended => record.completed.unwrap(),
+                ListOrder::Created => record.created(),
+                ListOrder::Ended => record.completed().unwrap(),
                 ListOrder::Id => 0,
             };
             found.push(ListCursor { time, instance: at.instance });

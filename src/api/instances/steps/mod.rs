@@ -82,7 +82,7 @@ impl ExecutionInfo {
 }
 
 fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
-    let earlier = record.replaced_executions().into_iter().map(|it| ExecutionInfo {
+    let earlier = record.earlier().all().into_iter().map(|it| ExecutionInfo {
         execution_id: it.execution_id.clone(),
         status: it.status().into(),
         continued_as_new: it.status() == wire::OrchestrationStatus::ContinuedAsNew,
@@ -91,9 +91,9 @@ fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
         is_run: it.is_run,
     });
     let current = ExecutionInfo {
-        execution_id: record.execution_id.clone(),
+        execution_id: record.execution_id().to_owned(),
         status: record.status().into(),
-        ended_at: record.completed.map(Time),
+        ended_at: record.completed().map(Time),
         is_current: true,
         continued_as_new: false,
         is_run: false,
@@ -192,7 +192,9 @@ pub(crate) struct HistoryEvent {
 
 impl HubView {
     pub(crate) async fn executions(&self, id: &str) -> Result<Vec<ExecutionInfo>, Status> {
-        Ok(executions_of(&self.details(id).await?.record.ok_or_else(|| self.no_instance(id))?))
+        Ok(executions_of(
+            &self.details(id).await?.take_record().ok_or_else(|| self.no_instance(id))?,
+        ))
     }
 
     /// Returns an orchestration as it was at the end of an execution.
@@ -267,49 +269,40 @@ impl HubView {
     /// new events at each refresh.
     async fn read_execution(&self, id: &str, execution: &str) -> Result<Execution, Status> {
         let mut details = self.details(id).await?;
-        let mut record = details.record.take().ok_or_else(|| self.no_instance(id))?;
-        let executions = executions_of(&record);
-        if !execution.is_empty() && execution != record.execution_id {
-            let earlier = record
-                .replaced_executions()
-                .into_iter()
-                .rfind(|it| it.execution_id == execution)
-                .cloned();
-            let missing =
-                || Status::not_found(format!("{id} has no stored execution {execution:.100}"));
-            let earlier = earlier.ok_or_else(missing)?;
+        let record = details.take_record().ok_or_else(|| self.no_instance(id))?;
+        let is_current = execution.is_empty() || execution == record.execution_id();
+        let current = is_current.then_some(&record);
+        let shown = if is_current {
+            record.execution(self.api.now())
+        } else {
             // The inbox belongs to the current execution.
             details.waiting.clear();
             details.retries.clear();
             details.unawaited.clear();
-            record = InstanceRecord {
-                generation: earlier.generation,
-                execution_id: earlier.execution_id,
-                status: earlier.status,
-                completed: Some(earlier.ended),
-                history_events: earlier.history_events,
-                history_bytes: earlier.history_bytes,
-                ..Default::default()
-            };
-        }
+            let earlier =
+                record.earlier().all().into_iter().rfind(|it| it.execution_id == execution);
+            let missing =
+                || Status::not_found(format!("{id} has no stored execution {execution:.100}"));
+            earlier.cloned().ok_or_else(missing)?
+        };
         let has_long_inbox = details.is_truncated();
-        let key = (InstanceKey::new(self.id, id), record.generation);
+        let key = (InstanceKey::new(self.id, id), shown.generation);
         let cached = self.shared().steps.0.lock().0.get(&key).cloned();
         let mut run = Execution {
             at: key.0.clone(),
-            generation: record.generation,
-            status: record.status().into(),
-            is_terminating: record.is_terminating(),
-            execution_id: record.execution_id,
-            executions,
-            ended_at: record.completed.map(Time),
-            event_count: record.history_events,
-            history_bytes: record.history_bytes,
+            generation: shown.generation,
+            status: shown.status().into(),
+            is_terminating: is_current && record.is_terminating(),
+            execution_id: shown.execution_id,
+            executions: executions_of(&record),
+            ended_at: current.map_or(Some(shown.ended), InstanceRecord::completed).map(Time),
+            event_count: shown.history_events,
+            history_bytes: shown.history_bytes,
             has_long_inbox,
             inbox: details.waiting,
             // Another caller may have stored a summary that is newer than this record and this inbox.
             summary: cached
-                .filter(|summary| summary.event_count <= record.history_events)
+                .filter(|summary| summary.event_count <= shown.history_events)
                 .unwrap_or_default(),
         };
         while run.summary.event_count < run.event_count {
@@ -331,11 +324,12 @@ impl HubView {
             // A reset has replaced this execution while it was running, so its history has no end.
             Arc::make_mut(&mut run.summary).end(reset_at);
         }
-        if let Some(unawaited) = record.unawaited.filter(|it| !it.dropped.is_empty()) {
-            Arc::make_mut(&mut run.summary).mark_dropped(unawaited.dropped);
+        let Some(record) = current else { return Ok(run) };
+        if let Some(unawaited) = record.unawaited().filter(|it| !it.dropped.is_empty()) {
+            Arc::make_mut(&mut run.summary).mark_dropped(unawaited.dropped.clone());
         }
-        if let Some(undoing) = record.undoing
-            && record.handler.is_some()
+        if let Some(undoing) = record.postponed_end()
+            && record.handler().is_some()
         {
             // Only the handler still runs.
             Arc::make_mut(&mut run.summary).end(Time(undoing.since));
@@ -343,7 +337,7 @@ impl HubView {
         if !details.unawaited.is_empty() {
             Arc::make_mut(&mut run.summary).add_unawaited(details.unawaited, run.generation);
         }
-        for it in record.interventions {
+        for it in record.interventions().made() {
             let action = StepAction::ALL.into_iter().find(|action| action.stored() == it.control());
             if let Some(step) = Arc::make_mut(&mut run.summary).steps.get_mut(it.step as usize) {
                 step.interventions

@@ -37,9 +37,9 @@ impl Default for DeletionBudget {
 impl DeletionBudget {
     /// Subtracts the rows of an instance from the budget. Returns `false` if the budget is too small.
     fn spend(&mut self, record: &InstanceRecord) -> bool {
-        let mut rows = u64::from(record.history_events).saturating_add(record.next_number);
-        let mut bytes = record.history_bytes;
-        for earlier in record.replaced_executions() {
+        let mut rows = u64::from(record.history().events()).saturating_add(record.next_number());
+        let mut bytes = record.history().bytes();
+        for earlier in record.earlier().all() {
             (rows, bytes) =
                 (rows + u64::from(earlier.history_events), bytes + earlier.history_bytes);
         }
@@ -61,11 +61,11 @@ impl Purge {
     /// Whether an instance may be purged. It must have ended, have the requested generation, and match the filter.
     fn matches(&self, generation: u64, record: &InstanceRecord) -> bool {
         record.accepts(Request::Purge)
-            && (generation == 0 || generation == record.generation)
-            && (self.statuses.is_empty() || self.statuses.contains(&record.status))
-            && self.created_from.is_none_or(|from| record.created >= from)
-            && self.created_before.is_none_or(|before| record.created < before)
-            && self.ended_before.is_none_or(|before| record.completed.is_some_and(|at| at < before))
+            && (generation == 0 || generation == record.generation())
+            && (self.statuses.is_empty() || self.statuses.contains(&record.status().into()))
+            && self.created_from.is_none_or(|from| record.created() >= from)
+            && self.created_before.is_none_or(|before| record.created() < before)
+            && self.ended_before.is_none_or(|before| record.completed().is_some_and(|at| at < before))
             // Retention waits for the handler, which may read the instance.
             && (self.ended_before.is_none() || !record.has_running_handler())
     }
@@ -144,7 +144,7 @@ impl Plan<'_> {
     /// Retention waits for the activities that an orchestration has not awaited, for an undoing that is due, and for the end of the
     /// retention of each replaced run.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        !record.replaced_runs.is_empty()
+        !record.earlier().replaced_runs().is_empty()
             || read::has_unawaited_activities(self.view, at, record)
             || (!self.predates(Feature::Waivers)
                 && read::due_handler(self.view, at, record).is_some())
@@ -156,7 +156,11 @@ impl Plan<'_> {
         self.count_purged_activities(at, record);
         self.waive_purged(at, record);
         let later = !self.budget.spend(record);
-        self.push(Event::InstanceRemoved { at: at.clone(), generation: record.generation, later });
+        self.push(Event::InstanceRemoved {
+            at: at.clone(),
+            generation: record.generation(),
+            later,
+        });
         self.emit(Effect::InstanceGone { at: at.clone() });
         self.emit(later.then_some(Effect::SweepDue));
     }
@@ -175,7 +179,7 @@ impl Plan<'_> {
     fn discard_generation(&mut self, at: &InstanceKey, record: &InstanceRecord, later: bool) {
         self.push(Event::GenerationDiscarded {
             at: at.clone(),
-            generation: record.generation,
+            generation: record.generation(),
             later,
         });
         self.emit(later.then_some(Effect::SweepDue));

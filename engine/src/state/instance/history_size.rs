@@ -1,0 +1,60 @@
+//! The size of a generation's history. The events themselves are in [`HistoryRows`](crate::state::HistoryRows).
+
+use bytes::Bytes;
+
+/// The methods with the same names explain the fields.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct HistorySize {
+    pub(super) events: u32,
+    pub(super) bytes: u64,
+    pub(super) last_chunk: u32,
+    pub(super) hidden: Vec<u32>,
+}
+
+impl HistorySize {
+    /// Number of the events.
+    pub fn events(&self) -> u32 {
+        self.events
+    }
+
+    /// Size of the events.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Index of the first event in the last row.
+    pub fn last_chunk(&self) -> u32 {
+        self.last_chunk
+    }
+
+    /// Indices of the events that workers do not receive, in ascending order (R4.82).
+    pub fn hidden(&self) -> &[u32] {
+        &self.hidden
+    }
+
+    pub(crate) fn row_appended(&mut self, row: &[Bytes]) {
+        self.last_chunk = self.events;
+        self.events += row.len() as u32;
+        self.bytes += bytes_of(row);
+    }
+
+    /// The last row will be appended again, with further events.
+    pub(crate) fn last_row_reopened(&mut self, row: &[Bytes]) {
+        self.events = self.last_chunk;
+        self.bytes -= bytes_of(row);
+    }
+
+    /// All rows have become one.
+    pub(crate) fn rows_merged(&mut self) {
+        self.last_chunk = 0;
+    }
+
+    /// No worker may see an event that will be appended, after `earlier` other ones.
+    pub(crate) fn hide_next(&mut self, earlier: usize) {
+        self.hidden.push(self.events + earlier as u32);
+    }
+}
+
+fn bytes_of(row: &[Bytes]) -> u64 {
+    row.iter().map(|event| event.len() as u64).sum()
+}
