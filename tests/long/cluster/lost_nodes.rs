@@ -70,6 +70,29 @@ async fn new_leader_sends_an_activity_again_after_three_times_its_usual_run() {
     finish(&mut worker, &first).await;
 }
 
+/// R4.31: the only worker with a new activity loses its stream together with the leader that has seen its results.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_leader_lets_a_name_wait_for_the_worker_of_the_lost_node() {
+    let mut cluster = start(|_| ()).await;
+    let [leader, gateway, _] = nodes_of(&cluster, "a");
+    let mut new = named_worker(&cluster, leader).await;
+    let usual = begin_activity(&cluster, &mut new, "usual").await;
+    finish(&mut new, &usual).await;
+    let mut old = Worker::connect(&cluster.client(gateway), WorkerOptions::default()).await;
+    cluster.kill9(leader);
+
+    cluster.client(gateway).start("a", "Order", "").await;
+    let turn = old.next_turn_of("a").await;
+    old.complete_turn(&turn, vec![schedule_task(1, "Charge", "")]).await;
+    let refused = old.next_activity().await;
+    old.fail_activity(&refused, failure("ActivityTaskNotFound", "")).await;
+    old.expect_nothing(Duration::from_secs(1)).await;
+    old.drop_stream();
+    let mut new = named_worker(&cluster, gateway).await;
+    let activity = new.next_activity().await;
+    finish(&mut new, &activity).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_of_any_node_may_have_cost_a_result_but_a_drain_has_not() {
     let mut cluster = start_with_short_times().await;
