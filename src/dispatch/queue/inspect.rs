@@ -11,6 +11,7 @@ use super::streams::{StreamState, Trial};
 use super::time::nanos;
 use super::waiting::ReadyKey;
 use super::{HubQueue, StreamId, WallTime, WorkKey, WorkKind};
+use crate::collections::HashMap;
 use crate::engine::WorkClass;
 
 /// State of a work item.
@@ -192,15 +193,28 @@ impl HubQueue {
         for kind in WorkKind::ALL {
             let has_worker =
                 |item: &ReadyKey| streams.iter().any(|it| self.streams.handles(it, kind, item));
-            let groups =
-                self.waiting.ready(kind).groups(|item| !item.is_postponed() && !has_worker(item));
-            unclaimed.extend(groups.map(|group| UnclaimedGroup {
-                kind,
-                class: group.key.class.clone(),
-                waiting: group.len,
-                since: group.since,
-                oldest: group.oldest.clone(),
-            }));
+            let mut groups: Vec<_> = self
+                .waiting
+                .ready(kind)
+                .groups(|item| !item.is_postponed() && !has_worker(item))
+                .collect();
+            groups.sort_by_key(|group| group.since);
+            // `Ship` and `ship` are one name here, as they are for filters.
+            let mut positions: HashMap<ReadyKey, usize> = HashMap::default();
+            for group in groups {
+                let key = ReadyKey { spelling: 0, ..ReadyKey::clone(group.key) };
+                let position = *positions.entry(key).or_insert_with(|| {
+                    unclaimed.push(UnclaimedGroup {
+                        kind,
+                        class: group.key.class.clone(),
+                        waiting: 0,
+                        since: group.since,
+                        oldest: group.oldest.clone(),
+                    });
+                    unclaimed.len() - 1
+                });
+                unclaimed[position].waiting += group.len;
+            }
         }
         unclaimed.sort_by_key(|group| group.since);
         unclaimed.truncate(limit);
