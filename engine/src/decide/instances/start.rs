@@ -8,7 +8,6 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use crate::command::{Restart, Start};
 use crate::decide::Plan;
-
 use crate::decide::refusals::refusal;
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};

@@ -42,7 +42,6 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     };
     turn.id_limit = plan.id_limit(command.id_length, command.names_id_setting);
     turn.merges_history = command.merges_history;
-
     turn.inherits_tags = command.inherits_tags;
     turn.resends_events = command.resends_events;
     turn.kept_generations = command.kept_generations;

@@ -1,4 +1,4 @@
-//! What an orchestration is, and who has started it. Continue-as-new and a repair keep all of it.
+//! What an orchestration is, and who has started it. A repair keeps it, and continue-as-new can change its version and tags.
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,9 @@
 //!         └─► Cancelling ──────────────┴──┴─────────────────────► Cancelled
 //! ```
 //!
-//! Each state has only its own data, and a change that a state does not allow does nothing. The table of [`Phase::verdict`] says
+//! If its handler is removed meanwhile, `Stopping` ends at once.
+//!
+//! Each state has only its own data, and takes only its own arrows. The table of [`Phase::verdict`] says
 //! which requests each state takes.
 
 use durahub_proto::wire::OrchestrationStatus;
@@ -87,7 +89,7 @@ pub(super) enum Standing {
     Suspended(Suspension),
 }
 
-/// The state of an orchestration without its data. Within one generation, it never goes back to an earlier variant.
+/// The state of an orchestration without its data. Between the commands of one generation, it never goes back to an earlier variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "the variants of `Life` have the comments")]
 pub enum Phase {
@@ -324,8 +326,10 @@ impl InstanceRecord {
 
     /// The last turn is in the history, so no suspension or termination waits any more. The same command begins to stop the steps.
     pub(crate) fn last_turn_ended(&mut self) {
-        self.life = Life::with(Standing::Running);
-        self.round.termination_cascade = None;
+        if self.life.code().is_some() {
+            self.life = Life::with(Standing::Running);
+            self.round.termination_cascade = None;
+        }
     }
 
     /// The code has failed or was terminated, and needs a compensation. `cancel` stops its steps.

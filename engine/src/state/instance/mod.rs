@@ -13,7 +13,7 @@
 //! | [`Period`] | span and deadline | | yes | |
 //! | [`Round`] | the numbers of steps, the start timer | yes | | |
 //! | [`Generation`] | history, inbox, open steps, retries, kept events | | | |
-//! | [`Life`] | how far the generation is from its end | | | |
+//! | [`Life`] | how far the generation is from its end | a suspension | a suspension | |
 //!
 //! [`life`] shows which states exist, and [`successors`] what each next generation takes over. [`stored`] converts the record
 //! to the flat message of its row.

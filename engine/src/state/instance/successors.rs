@@ -118,7 +118,7 @@ impl InstanceRecord {
         }
     }
 
-    /// Like [`InstanceRecord::repaired`], for a generation that begins with its first turn, and so has no status and no children.
+    /// Like [`InstanceRecord::repaired`], for a generation that begins with its first turn, and so has no custom status and no children.
     pub(crate) fn started_over(self, next: NewGeneration) -> InstanceRecord {
         let mut record = self.repaired(next);
         record.progress.custom_status = None;
@@ -127,7 +127,7 @@ impl InstanceRecord {
         record
     }
 
-    /// The rewind in the logs of old releases. It renews only the fields that these releases had.
+    /// The rewind in the logs of old releases. It renews only the fields that these releases had. They had no handlers.
     pub(crate) fn rewound_by_old_command(
         mut self,
         next: NewGeneration,
