@@ -109,10 +109,7 @@ slip("Enter in a field submits no form that deletes or repeats.", async ({ page,
     await link(page.locator("#main"), label).click();
     await field(page, name).press("Enter");
   }
-  await page.goto(`${hub.url}/restart?id=ship`);
-  await field(page, "Keep the id").uncheck();
-  await field(page, "Keep the id").press("Enter");
-  await page.goto(`${hub.url}/create-job?do=restart&q=status:failed`);
+  await page.goto(`${hub.url}/create-job?do=restart&q=status:failed&ids=new`);
   await field(page, "Instances per second").press("Enter");
   await page.goto(`${hub.url}/orchestrations?q=status:failed`);
   await button(page, "Purge…").click();

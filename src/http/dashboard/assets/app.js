@@ -494,7 +494,8 @@ document.addEventListener("click", (event) => {
 document.addEventListener("submit", (event) => {
   const form = /** @type {HTMLFormElement} */ (event.target);
   if (form.matches("#action")) {
-    sendForm(form, event.submitter);
+    // The hidden button takes the key Enter in a form that needs a click.
+    if (!event.submitter?.hidden) sendForm(form, event.submitter);
   } else if (form.matches("[data-dialog]")) {
     openForm(`${form.action}?${valuesOf(form, event.submitter)}`);
   } else if (form.matches("#save-view")) {

@@ -136,8 +136,9 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     };
     let body = html! {
         form #action .fields method="post" action=(page.here()) {
-            // Enter in a field presses the first button of a form, and does nothing if that is disabled.
-            @if needs_click || question.is_some() { input type="submit" disabled hidden; }
+            // Enter in a field presses the first button of a form, and this one sends nothing. A disabled button would not do,
+            // because Chromium skips it in a radio button or a checkbox.
+            @if needs_click || question.is_some() { input type="submit" formmethod="dialog" hidden; }
             h1 { (form.title) }
             @if let Some(problem) = &problem { p.problem role="alert" { (sentence(problem.message())) } }
             @if let Some(Confirmation { text, button, subject }) = &question {
