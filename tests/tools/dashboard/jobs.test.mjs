@@ -193,7 +193,7 @@ describe("jobs", { concurrency: true }, () => {
     const hub = await server.hub("skips");
     const [full] = await startMany(hub, "Approval", 120);
     for (const name of ["one", "two"]) await hub.instance(full, "POST", `/events/${name}`);
-    const [raise, purge] = await Promise.all([run(hub, "raise", "id:*", { event: "three" }), run(hub, "purge", "")]);
+    const [raise, purge] = await Promise.all([run(hub, "raise", "id:*", { event: "three" }), run(hub, "purge", "id:*")]);
     assertSkipped(raise, full, /max_waiting_events/);
     assert.deepEqual([...numbersOf(purge), purge.skippedInstances.length], [120, 0, 120, 100]);
   });

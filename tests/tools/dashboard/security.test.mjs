@@ -182,7 +182,7 @@ test("no answer to a viewer contains a payload", async () => {
   for (const { route } of (await operations()).filter((it) => it.method === "get")) {
     for (const it of new Set(targets.map((target) => route({ hub: "shop", ...target })))) await compare(it);
   }
-  await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "", dryRun: true }) });
+  await compare("/api/v1/hubs/shop/jobs", { body: JSON.stringify({ action: "purge", q: "id:*", dryRun: true }) });
   const parts = "?q= =history =events step= =error like= entities/ /a/waiting /resumed/waiting /retried/waiting /steps/ /answers/ /schedules";
   for (const part of [...parts.split(" "), "/schedules/yearly", "/server-schedules/yearly", "/health/", "v1/hubs/shop/health"]) {
     assert.ok(marked.some((it) => it.includes(part)), `${part} has a payload`);

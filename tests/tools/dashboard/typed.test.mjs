@@ -39,7 +39,7 @@ test("the form of a schedule shows the next times, and its columns are aligned",
     await page.fill("[name=cron]", cron);
     await shows(page, "#hints", hint);
   }
-  const boxes = await page.locator("#action .columns :is(textarea, input:not([type=radio]))").evaluateAll((all) =>
+  const boxes = await page.locator("#action .columns :is(textarea, input:not([type=radio], [type=checkbox]))").evaluateAll((all) =>
     all.map((it) => it.getBoundingClientRect().toJSON()));
   const at = (edge) => new Set(boxes.map((box) => Math.round(box[edge]))).size;
   assert.deepEqual([boxes.length, at("left"), at("width"), at("top")], [11, 2, 1, 6]);
