@@ -670,10 +670,10 @@ def commands_in_a_secured_pod_need_no_flags():
             time.sleep(0.1)
         results = [run(command.split(), env) for command in re.findall(r" -- durahub (.*)", notes)]
         assert results and not any(result.returncode for result in results), results
-        job_applies_a_changed_file(values, sources, port)
+        job_applies_a_changed_file(values, sources, port, env)
 
 
-def job_applies_a_changed_file(values, sources, port):
+def job_applies_a_changed_file(values, sources, port, env):
     for text, options, code, printed in [
         ("retention.failed = '9d'\nactivities.a.timeout = '1m'", {}, 0, "+ task hub My_Shop"),
         ("retention.failed = '1d'", {}, 2, "--yes"),
@@ -688,6 +688,9 @@ def job_applies_a_changed_file(values, sources, port):
         sources["durahub-hub-files"] = files["data"]
         result = run_job(pod_of(job), sources, port)
         assert result.returncode == code and printed in result.stdout + result.stderr, result
+        # A shorter retention needs consent only in a task hub with data.
+        started = run(["instance", "start", "order", "--task-hub=My_Shop"], env)
+        assert started.returncode == 0, started
 
 
 def run_job(pod, sources, port):
