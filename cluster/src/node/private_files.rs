@@ -27,7 +27,7 @@ const OWN_ENTRIES: [&str; 11] = [
 const OF_FILE_SYSTEM: &str = "lost+found";
 
 pub(super) fn tighten(folder: &Path) -> io::Result<()> {
-    // In a directory without a node, such as /var, `log` belongs to somebody else.
+    // In a directory without a node, such as /var, `log` belongs to another program.
     let own_entries = if has_node(folder) { &OWN_ENTRIES[..] } else { &["lock"] };
     let mut is_shared = false;
     for entry in fs::read_dir(folder)? {
@@ -44,7 +44,7 @@ pub(super) fn tighten(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A folder that is closed already protects all its files. A link in it can lead to the files of somebody else.
+/// A folder that is closed already protects all its files. A link in it can lead to the files of another program.
 fn tighten_tree(path: &Path) -> io::Result<()> {
     if make_private(path) && path.is_dir() {
         for entry in fs::read_dir(path)? {

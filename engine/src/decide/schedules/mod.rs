@@ -80,7 +80,7 @@ pub(crate) fn pause_schedule(plan: &mut Plan<'_>, command: PauseSchedule) -> Com
             (command.is_paused, plan.stamp.sequence);
         schedule.plan_again(plan.clock);
     }
-    // Somebody pauses a stuck schedule, and may not know that five payouts were waiting.
+    // An operator who pauses a stuck schedule may not know that five payouts were waiting.
     if let Some(dropped) = dropped.filter(|_| command.is_paused && plan.has(Feature::GapsOfPauses))
     {
         plan.emit(Effect::RunsOmitted {

@@ -1,4 +1,4 @@
-//! What an orchestration is, and who has started it. A repair keeps it, and continue-as-new can change its version and tags.
+//! The name, tags and origin of an orchestration. A repair keeps them, and continue-as-new can change the version and tags.
 
 use std::collections::BTreeMap;
 
