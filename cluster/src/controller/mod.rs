@@ -299,6 +299,7 @@ fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> Clu
                 is_reachable,
                 serves_clients,
                 is_slow: false,
+                hands_over: report.is_some_and(|report| report.hands_over),
             },
         )
     });

@@ -77,6 +77,7 @@ pub(crate) struct ReportCollector {
     pub(crate) store: Mutex<StoreReport>,
     pub(crate) continuous_backup: Mutex<Option<ContinuousBackup>>,
     is_draining: AtomicBool,
+    hands_over: AtomicBool,
     is_registered: AtomicBool,
     serves_clients: AtomicBool,
     /// Leader, members and damage of each partition, according to the last reports.
@@ -109,6 +110,7 @@ impl ReportCollector {
             store: Mutex::default(),
             continuous_backup: Mutex::default(),
             is_draining: AtomicBool::new(false),
+            hands_over: AtomicBool::new(false),
             is_registered: AtomicBool::new(false),
             serves_clients: AtomicBool::new(false),
             leads: Mutex::default(),
@@ -120,9 +122,15 @@ impl ReportCollector {
         }
     }
 
-    /// Marks this node as draining in its reports. The controller then transfers no leadership to this node.
-    pub(crate) fn set_draining(&self) {
+    /// This node stops, and begins to transfer its leaders. The controller neither gives it a leader, nor takes one from it.
+    pub(crate) fn begin_handover(&self) {
+        self.hands_over.store(true, Ordering::Release);
         self.is_draining.store(true, Ordering::Release);
+    }
+
+    /// From now on, the controller moves any leader that this node still has or wins.
+    pub(crate) fn end_handover(&self) {
+        self.hands_over.store(false, Ordering::Release);
     }
 
     pub(crate) fn set_serves_clients(&self, serves_clients: bool) {
@@ -149,6 +157,7 @@ impl ReportCollector {
             compaction_obstacle: store.obstacle,
             groups: self.groups.iter().filter_map(group_report).collect(),
             draining: self.is_draining.load(Ordering::Acquire),
+            hands_over: self.hands_over.load(Ordering::Acquire),
             registering: !self.is_registered.load(Ordering::Acquire),
             short: (self.admit)(AdmissionClass::Growth).is_err(),
             disk_low: (self.disk_is_short)(),

@@ -490,15 +490,17 @@ impl<M: 'static> Node<M> {
     pub async fn transfer_all_leaders(&self, timeout: Duration) {
         let NodeServices { identity, groups, metadata, reports, replica_changes, .. } =
             &*self.services;
-        reports.set_draining();
+        reports.begin_handover();
         let deadline = Instant::now() + timeout;
         loop {
             let received = reports.collect(&metadata.read_stale()).await;
             let is_draining = |node: &u64| received.get(node).is_some_and(|report| report.draining);
             let slow = reports.slow_node().map(|it| it.node);
             let mut leads = BTreeMap::<u64, usize>::new();
-            for leader in groups.iter().filter_map(|partition| partition.progress().leader) {
-                *leads.entry(leader).or_default() += 1;
+            // A node knows first that it leads.
+            for (node, report) in &received {
+                let led = report.groups.iter().filter(|group| group.leader == Some(*node));
+                leads.insert(*node, led.count());
             }
             let transfers = groups.iter().map(|partition| {
                 let progress = partition.progress();
@@ -526,7 +528,7 @@ impl<M: 'static> Node<M> {
             });
             let transferred: usize = join_all(transfers).await.into_iter().sum();
             if transferred == 0 || Instant::now() >= deadline {
-                return;
+                return reports.end_handover();
             }
             tokio::time::sleep(TRANSFER_RETRY_PAUSE).await;
         }

@@ -67,6 +67,8 @@ pub(crate) struct NodeView {
     pub(crate) serves_clients: bool,
     /// See [`super::slow_nodes`].
     pub(crate) is_slow: bool,
+    /// True while a stopping node transfers all its leaders itself.
+    pub(crate) hands_over: bool,
 }
 
 impl NodeView {
@@ -607,6 +609,10 @@ fn move_leader_off_node(view: &ClusterView, id: u32, group: &GroupView) -> Optio
     let leader = view.nodes.get(&group.leader?);
     let has_damaged_rows = group.has_damaged_rows(group.leader?);
     if leader.is_some_and(NodeView::may_lead) && !has_damaged_rows {
+        return None;
+    }
+    // The stopping node has shared its leaders evenly. A second plan for one of them would spoil that.
+    if leader.is_some_and(|node| node.hands_over) {
         return None;
     }
     let is_inactive = leader.is_none_or(|node| node.state != MemberState::Active);

@@ -26,6 +26,7 @@ fn view(nodes: &[(u64, &str, MemberState)], groups: u32, voters: &[u64]) -> Clus
                 is_reachable: true,
                 serves_clients: false,
                 is_slow: false,
+                hands_over: false,
             },
         )
     });
@@ -483,6 +484,14 @@ fn draining_node_keeps_its_votes_and_loses_its_leaders() {
     let steps = run(&mut view);
     assert!(steps.iter().all(|step| matches!(step, Step::HandOver { .. })), "{steps:?}");
     assert_eq!(leader_counts(&view), BTreeMap::from([(1, 5), (3, 4)]));
+}
+
+#[test]
+fn stopping_node_chooses_the_successors_of_its_leaders_alone() {
+    let mut view = view(&[(1, "", A), (2, "", A), (3, "", A)], 11, &[1, 2, 3]);
+    let stopping = view.nodes.get_mut(&2).unwrap();
+    (stopping.state, stopping.hands_over) = (MemberState::Draining, true);
+    assert_eq!(next_step(&view), None);
 }
 
 /// Node 3 leads two groups, and node 5 leads none. Node 5 has no vote in these two groups, so no leader can move
