@@ -29,7 +29,7 @@ fn enlarge_stack_on_windows() {
     }
 }
 
-/// Returns the output of a git command. The repository of a folder above the sources does not count.
+/// Returns the output of a git command. The repository of a directory above the sources does not count.
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(["--git-dir", ".git"]).args(arguments).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;

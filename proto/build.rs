@@ -53,12 +53,12 @@ fn main() -> Result<(), Failure> {
     generate("durahub", &own_files, configure().btree_map("."))
 }
 
-/// Generates `FOLDER/mod.rs` with the Rust code for the `.proto` files of a folder, and `FOLDER.bin` with their
+/// Generates `DIRECTORY/mod.rs` with the Rust code for the `.proto` files of a directory, and `DIRECTORY.bin` with their
 /// descriptors.
-fn generate(folder: &str, files: &[&str], builder: Builder) -> Result<(), Failure> {
-    println!("cargo:rerun-if-changed={folder}");
-    let descriptors = protox::compile(files, [folder])?;
-    let code = PathBuf::from(std::env::var("OUT_DIR")?).join(folder);
+fn generate(directory: &str, files: &[&str], builder: Builder) -> Result<(), Failure> {
+    println!("cargo:rerun-if-changed={directory}");
+    let descriptors = protox::compile(files, [directory])?;
+    let code = PathBuf::from(std::env::var("OUT_DIR")?).join(directory);
     std::fs::write(code.with_extension("bin"), descriptors.encode_to_vec())?;
     std::fs::create_dir_all(&code)?;
     let builder = builder.out_dir(&code).include_file("mod.rs");

@@ -1,6 +1,6 @@
 //! Runs a sequence of five steps on Durahub and on Restate, in alternating order, and prints a Markdown table.
 //!
-//! Each run has a new server with an empty data folder. Both servers sync to disk. The clients and the handlers of each
+//! Each run has a new server with an empty data directory. Both servers sync to disk. The clients and the handlers of each
 //! system share one process with one thread, as in `durahub bench`.
 
 mod durahub;

@@ -13,25 +13,25 @@ const MS_PER_TICK: f64 = 10.0;
 
 pub(crate) struct Server {
     process: Child,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Server {
-    /// Runs the command in an empty folder, and waits until the URL `health` answers.
+    /// Runs the command in an empty directory, and waits until the URL `health` answers.
     pub(crate) async fn start(command: &mut Command, health: &str) -> Result<Server> {
-        let folder = tempfile::tempdir()?;
-        let log = std::fs::File::create(folder.path().join("output"))?;
-        command.current_dir(&folder).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let directory = tempfile::tempdir()?;
+        let log = std::fs::File::create(directory.path().join("output"))?;
+        command.current_dir(&directory).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut process = command.kill_on_drop(true).spawn().context("start the server")?;
         let (client, begin) = (client()?, std::time::Instant::now());
         while !client.get(health).send().await.is_ok_and(|it| it.status().is_success()) {
             if process.try_wait()?.is_some() || begin.elapsed() > START_TIME {
-                let output = std::fs::read_to_string(folder.path().join("output"))?;
+                let output = std::fs::read_to_string(directory.path().join("output"))?;
                 bail!("{health} does not answer. The server has printed:\n{output}");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Ok(Server { process, _folder: folder })
+        Ok(Server { process, _directory: directory })
     }
 
     pub(crate) fn cpu_ms(&self) -> Result<f64> {

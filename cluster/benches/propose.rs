@@ -53,7 +53,7 @@ const CASES: &[(u32, u32)] = &[(1, 1), (1, 64), (1, 256), (8, 1), (8, 64), (8, 2
 #[divan::bench(args = CASES, sample_count = 5, sample_size = 1)]
 fn sled(bencher: Bencher<'_, '_>, (groups, clients): (u32, u32)) {
     let dir = tempfile::tempdir().expect("a folder");
-    run(bencher, Storage::Folder(dir.path().join("data")), groups, clients);
+    run(bencher, Storage::Directory(dir.path().join("data")), groups, clients);
 }
 
 #[divan::bench(args = CASES, sample_count = 5, sample_size = 1)]

@@ -23,7 +23,7 @@ const ENTRY_LIMIT: usize = 128 << 20;
 /// Source of time and randomness. Each call returns the nanoseconds since the Unix epoch and 64 new random bits.
 pub type StampSource = Arc<dyn Fn() -> (i64, u64) + Send + Sync>;
 
-/// Exit code of the process if the cluster rejects the node, or if important files in the data folder are missing or
+/// Exit code of the process if the cluster rejects the node, or if important files in the data directory are missing or
 /// corrupt. The number is `EX_CONFIG` in `sysexits.h`.
 pub const EXPELLED_EXIT_CODE: i32 = 78;
 
@@ -32,8 +32,8 @@ pub const EXPELLED_EXIT_CODE: i32 = 78;
 pub enum Storage {
     /// The data is in memory. It is lost when the process ends.
     Memory,
-    /// The data is in this folder. The node creates the folder if it does not exist.
-    Folder(PathBuf),
+    /// The data is in this directory. The node creates the directory if it does not exist.
+    Directory(PathBuf),
 }
 
 /// Configuration of a node.
@@ -41,7 +41,7 @@ pub enum Storage {
 pub struct NodeConfig {
     /// Id of this node. An id is unique in the cluster and is never used for another node.
     ///
-    /// If the value is 0, a node with data uses the id from its data folder. A node that joins a cluster gets its id
+    /// If the value is 0, a node with data uses the id from its data directory. A node that joins a cluster gets its id
     /// from this cluster. A new single node gets the id 1.
     pub node_id: u64,
     /// Storage of the node's data.
@@ -69,7 +69,7 @@ impl NodeConfig {
         }
     }
 
-    /// `partitions` comes from the data folder or from a backup.
+    /// `partitions` comes from the data directory or from a backup.
     pub(crate) fn database_options(&self, partitions: u32) -> DatabaseOptions {
         let Options { cold_tables: tables, cold_move_bytes: move_bytes, .. } = self.options;
         let cold = ColdOptions { tables, move_bytes, open_files: self.options.open_cold_files };
@@ -85,7 +85,7 @@ pub struct Options {
     /// Node ids and peer addresses of the first members, for the bootstrap of a new cluster. Empty for a single node,
     /// and for a node that joins a running cluster.
     pub initial_members: BTreeMap<u64, String>,
-    /// Peer addresses of nodes in a running cluster. A node with an empty data folder asks these nodes to let it join.
+    /// Peer addresses of nodes in a running cluster. A node with an empty data directory asks these nodes to let it join.
     pub join: Vec<String>,
     /// If set, this node accepts no other node, and does not start as a member of a cluster. The text says how to change that.
     pub peer_refusal: Option<&'static str>,
@@ -96,7 +96,7 @@ pub struct Options {
     pub replication_factor: u32,
     /// Transport that sends the calls of this node to other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Function that the node calls when the cluster rejects the node, for example because its data folder is new. The
+    /// Function that the node calls when the cluster rejects the node, for example because its data directory is new. The
     /// argument is one sentence with the reason. The node must not continue, so the default function ends the process.
     /// If an operator removes the node while it runs, the node does not call this function; see
     /// [`Node::removed`](crate::Node::removed).

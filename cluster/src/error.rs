@@ -96,24 +96,24 @@ fn describe_leader(leader: Option<u64>) -> String {
 /// Reason why a node does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The data folder cannot be created, read or written.
+    /// The data directory cannot be created, read or written.
     #[error(
         "the data directory {} cannot be used ({cause}): check that it exists and that this user may write to it",
         .path.display()
     )]
-    Folder {
-        /// Path of the data folder, or of the file in this folder that caused the error.
+    Directory {
+        /// Path of the data directory, or of the file in this directory that caused the error.
         path: PathBuf,
         /// Error of the operating system.
         cause: std::io::Error,
     },
-    /// Another process uses the data folder.
+    /// Another process uses the data directory.
     #[error(
         "the data directory {} is in use by another process: stop that process or choose another --data-dir",
         .path.display()
     )]
     InUse {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
     },
     /// A restore would replace the data of a node.
@@ -122,74 +122,74 @@ pub enum StartError {
         .path.display()
     )]
     NotEmpty {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
     },
-    /// A restore into the data folder has ended too early.
+    /// A restore into the data directory has ended too early.
     #[error(
         "the restore into the data directory {} was interrupted: run `durahub restore` again, or delete the directory",
         .path.display()
     )]
     UnfinishedRestore {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
     },
-    /// A newer version wrote the data folder.
+    /// A newer version wrote the data directory.
     #[error(
         "the data directory {} has format {found}, but this version can read formats up to {known} only: start the \
          newer version of durahub that wrote the directory",
         .path.display()
     )]
     NewerFormat {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
-        /// Format version of the data folder.
+        /// Format version of the data directory.
         found: u32,
         /// Newest format version that this program can read.
         known: u32,
     },
-    /// The data folder belongs to another node.
+    /// The data directory belongs to another node.
     #[error(
         "the data directory {} belongs to node {found}, not to node {wanted}: pass --node-id {found} or choose another \
          --data-dir",
         .path.display()
     )]
     OtherNode {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
-        /// Node id in the data folder.
+        /// Node id in the data directory.
         found: u64,
         /// Configured node id.
         wanted: u64,
     },
-    /// The data folder belongs to another cluster.
+    /// The data directory belongs to another cluster.
     #[error(
         "the data directory {} belongs to cluster {found}, not to cluster {wanted}: choose another --data-dir",
         .path.display()
     )]
     OtherCluster {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
-        /// Cluster id in the data folder.
+        /// Cluster id in the data directory.
         found: String,
         /// Id of the cluster that the node should join.
         wanted: String,
     },
-    /// Another process runs the same node with another copy of the data folder.
+    /// Another process runs the same node with another copy of the data directory.
     #[error(
         "another process at {address} uses the node id {node}, and the data directory {} is a copy of its directory: stop \
          the process that is not needed. To make a separate cluster from copied directories, run `durahub cluster new-id`",
         .path.display()
     )]
     SecondProcess {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
         /// Id of the node.
         node: u64,
         /// Peer address of the other process.
         address: String,
     },
-    /// The configured number of partitions differs from the number in the data folder. The number cannot change after
+    /// The configured number of partitions differs from the number in the data directory. The number cannot change after
     /// the first start.
     #[error(
         "--partitions is {wanted}, but the data directory {} has {found} partitions: pass --partitions {found}, \
@@ -197,14 +197,14 @@ pub enum StartError {
         .path.display()
     )]
     OtherPartitions {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
-        /// Number of partitions in the data folder.
+        /// Number of partitions in the data directory.
         found: u32,
         /// Configured number of partitions.
         wanted: u32,
     },
-    /// The identity file of the data folder is missing or corrupt.
+    /// The identity file of the data directory is missing or corrupt.
     #[error(
         "the file {} is broken or missing beside existing data ({reason}): restore it from a backup, or move the \
          directory away to start anew",
@@ -216,7 +216,7 @@ pub enum StartError {
         /// Description of the damage.
         reason: String,
     },
-    /// The data folder was in use before, but files of its database are missing.
+    /// The data directory was in use before, but files of its database are missing.
     #[error(
         "the data directory {} is incomplete: {} is missing or empty. Nothing was changed. Put the file back as it was \
          when this node last stopped; an older copy lacks acknowledged work. If the file is lost, see \
@@ -224,7 +224,7 @@ pub enum StartError {
         .path.display(), .missing.display()
     )]
     Incomplete {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
         /// Path of the first missing file.
         missing: PathBuf,
@@ -239,7 +239,7 @@ pub enum StartError {
         /// Description of the allowed values.
         rule: &'static str,
     },
-    /// The data folder belongs to a cluster, but this node may accept no other node.
+    /// The data directory belongs to a cluster, but this node may accept no other node.
     #[error(
         "this node is a member of a cluster, but whoever reaches its peer port could join and read all data: {remedy}"
     )]
@@ -272,7 +272,7 @@ pub enum StartError {
         .path.display()
     )]
     Full {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
     },
     /// The database cannot be read.
@@ -282,7 +282,7 @@ pub enum StartError {
         .path.display()
     )]
     Broken {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
         /// Error of the database.
         cause: std::io::Error,
@@ -294,7 +294,7 @@ pub enum StartError {
         .path.display()
     )]
     Damaged {
-        /// Path of the data folder.
+        /// Path of the data directory.
         path: PathBuf,
         /// Number of the Raft group. 0 is the metadata of the cluster.
         group: u32,

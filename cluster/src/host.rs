@@ -40,7 +40,7 @@ pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     file.sync_data().map(|()| count_sync())
 }
 
-/// Syncs a file with all its metadata, or the names in a folder.
+/// Syncs a file with all its metadata, or the names in a directory.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     #[cfg(feature = "testing")]
     if let Some(host) = crate::testing::simulated_host() {

@@ -8,7 +8,7 @@
 //! Read the modules in this order:
 //! - [`machine`]: interface of the replicated state machine;
 //! - [`partition`]: handle of one Raft group: proposes commands, reads rows, finds the leader;
-//! - [`node`]: one process of the cluster, with its data folder and its replicas;
+//! - [`node`]: one process of the cluster, with its data directory and its replicas;
 //! - [`controller`]: plans and executes the placement of replicas;
 //! - [`metadata`]: nodes and settings of the cluster;
 //! - [`placement`]: assigns each instance to a partition;
@@ -21,8 +21,8 @@
 //! - [`admission`]: refuses commands while a node is short of disk or memory;
 //! - [`admin`]: requests of operators;
 //! - [`backup`]: copies the rows of all groups out of a cluster, and into a new one;
-//! - [`raft`]: runs the Raft groups. No other folder uses openraft;
-//! - [`store`]: stores the data on disk. No other folder uses sled.
+//! - [`raft`]: runs the Raft groups. No other directory uses openraft;
+//! - [`store`]: stores the data on disk. No other directory uses sled.
 //!
 //! This package does not interpret commands or rows. docs/internals/replication.md explains the design, and
 //! docs/internals/storage.md lists when data is synced to disk.

@@ -42,7 +42,7 @@ fn peak_memory_mib() -> u64 {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restore_of_many_rows_needs_little_memory() {
     let dir = tempfile::tempdir().unwrap();
-    let config = NodeConfig::new(1, Storage::Folder(dir.path().into()), 1, Arc::new(|| (1, 2)));
+    let config = NodeConfig::new(1, Storage::Directory(dir.path().into()), 1, Arc::new(|| (1, 2)));
     let config = NodeConfig { cache_bytes: 16 << 20, ..config };
     let point = RestorePoint { backup_id: 1, partitions: 1, log_index: 1, time: 1 };
     let restore = Restore::begin(dir.path(), &config, point).unwrap();

@@ -293,11 +293,11 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
-    /// The change would run beside the undoing, or the handler would not learn of it.
+    /// The change would run beside the compensation, or the handler would not learn of it.
     #[error(
         "nothing has changed: instance {instance} is being undone; wait for its end, or terminate its handler"
     )]
-    Undoing {
+    Compensating {
         /// Id of the instance.
         instance: String,
     },
@@ -443,7 +443,7 @@ results! {
     125 => Err Rejection::KeysTooLarge {};
     140 => Err Rejection::Cancelling { instance: instance };
     141 => Err Rejection::Cancelled { instance: instance };
-    142 => Err Rejection::Undoing { instance: instance };
+    142 => Err Rejection::Compensating { instance: instance };
     150 => Err Rejection::RunsOnce { instance: instance };
     160 => Err Rejection::UnfinishedCompensation { instance: instance };
 }

@@ -15,8 +15,8 @@ pub enum Mistake {
     ForgetLease,
     /// A replica purges its log although its rows are not synced.
     PurgeLogBeforeRowSync,
-    /// A file is replaced without a sync of its folder.
-    SkipFolderSync,
+    /// A file is replaced without a sync of its directory.
+    SkipDirectorySync,
     /// A replica applies a repeated proposal again.
     ApplyProposalTwice,
     /// A node reads its own rows without a request to the leader.
@@ -48,7 +48,7 @@ impl Mistake {
         Mistake::ForgetVote,
         Mistake::ForgetLease,
         Mistake::PurgeLogBeforeRowSync,
-        Mistake::SkipFolderSync,
+        Mistake::SkipDirectorySync,
         Mistake::ApplyProposalTwice,
         Mistake::ReadStaleRows,
         Mistake::UseOwnClock,

@@ -30,7 +30,7 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::CallEntity(_)
         | Command::SignalEntity(_)
         | Command::Resume(_)
-        | Command::EndPauses(_)
+        | Command::EndBackoffs(_)
         | Command::ControlStep(_) => AdmissionClass::Growth,
         Command::AdvanceJob(step) => match step.spec.action() {
             JobAction::Restart

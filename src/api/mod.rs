@@ -9,7 +9,7 @@
 //! - **A `HubView` only reads.** Its answers are the JSON of the REST API. A read of an instance includes everything that was
 //!   committed before the call.
 //!
-//! Each feature has a folder, and the engine's `decide` has the same ones: [`instances`], [`endings`], [`repairs`], [`entities`],
+//! Each feature has a directory, and the engine's `decide` has the same ones: [`instances`], [`endings`], [`repairs`], [`entities`],
 //! [`schedules`], [`hubs`] and [`jobs`]. The calls of [`workers`] have one too. These modules serve all of them:
 //!
 //! - [`changes`], [`actions`], [`call`]: the changes that the ports share, their options and texts, and their roles;

@@ -34,7 +34,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::Ended { .. } | Rejection::Cancelled { .. } => ErrorReason::InstanceEnded,
         Rejection::Terminating { .. }
         | Rejection::Cancelling { .. }
-        | Rejection::Undoing { .. } => ErrorReason::InstanceTerminating,
+        | Rejection::Compensating { .. } => ErrorReason::InstanceTerminating,
         Rejection::KeyReused { .. } => ErrorReason::KeyReused,
         Rejection::NotEnded { .. } => ErrorReason::InstanceNotEnded,
         Rejection::InstanceChanged { .. } | Rejection::ScheduleChanged { .. } => {

@@ -113,16 +113,16 @@ impl AuditLog {
         (AuditLog(Some(Arc::new(shared))), queue, reopen)
     }
 
-    /// Checks whether lines can be appended to a file, without creating it. If the file does not exist, only its folder
+    /// Checks whether lines can be appended to a file, without creating it. If the file does not exist, only its directory
     /// is checked.
     ///
     /// # Errors
-    /// An I/O error when the file cannot be opened, or when its folder does not exist.
+    /// An I/O error when the file cannot be opened, or when its directory does not exist.
     pub fn check(path: &Path) -> std::io::Result<()> {
         match OpenOptions::new().append(true).open(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-                std::fs::metadata(folder.unwrap_or_else(|| Path::new("."))).map(drop)
+                let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+                std::fs::metadata(directory.unwrap_or_else(|| Path::new("."))).map(drop)
             }
             opened => opened.map(drop),
         }
@@ -317,8 +317,8 @@ mod tests {
     /// When a node stops, it first writes all lines of the queue.
     #[tokio::test]
     async fn a_flush_waits_for_all_lines_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit");
         let audit = AuditLog::start(path.clone(), Clock::manual(0)).unwrap();
         let mut expected = 0;
         for count in [1, 1000, 3] {
@@ -335,14 +335,14 @@ mod tests {
     /// again, and the flush waits for all lines in the queue.
     #[tokio::test]
     async fn a_flush_and_a_reopening_work_with_a_full_queue() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("audit");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit");
         let (audit, queue, reopen) = AuditLog::with_queue(3, Clock::manual(0));
         for _ in 0..5 {
             audit.record(&ENTRY);
         }
         let output = open(&path).unwrap();
-        std::fs::rename(&path, folder.path().join("moved")).unwrap();
+        std::fs::rename(&path, directory.path().join("moved")).unwrap();
         audit.reopen();
         let mut flush = Box::pin(audit.flush());
         assert!(futures::poll!(&mut flush).is_pending(), "three lines are in the queue");
@@ -354,8 +354,8 @@ mod tests {
 
     #[test]
     fn lines_for_unauthenticated_callers_are_limited_and_the_others_are_counted() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, clock) = (folder.path().join("audit"), Clock::manual(5_000_000_000));
+        let directory = tempfile::tempdir().unwrap();
+        let (path, clock) = (directory.path().join("audit"), Clock::manual(5_000_000_000));
         let audit = AuditLog::start(path.clone(), clock).unwrap();
         for _ in 0..100 {
             audit.record(&AuditEntry { who: None, allowed: false, ..ENTRY });

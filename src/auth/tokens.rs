@@ -141,8 +141,8 @@ mod tests {
 
     #[test]
     fn all_problems_of_a_tokens_file_are_reported_together() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("tokens.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("tokens.toml");
         let (_, sha256) = new_token().unwrap();
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();

@@ -108,7 +108,7 @@ async fn choose(from: &Location, inventory: Inventory, wanted: i64) -> anyhow::R
     }
     let of_plain_backups = search.in_plain_backups(&inventory.backups);
 
-    let Inventory { folders, mut unreadable, has_chain_without_base, .. } = inventory;
+    let Inventory { directories, mut unreadable, has_chain_without_base, .. } = inventory;
     let choice = decide(of_plain_backups, of_chains, histories_that_fit > 1, wanted)?;
     // An older state would lose more work, so only the user may choose it. An unreadable base can also hide its chain.
     unreadable.retain(|(millis, _)| *millis <= wanted);
@@ -124,7 +124,7 @@ async fn choose(from: &Location, inventory: Inventory, wanted: i64) -> anyhow::R
         });
     };
     if chain_origin(from).is_none() {
-        choice.warnings.extend(choice.backup.warn_of_other_clusters(&folders));
+        choice.warnings.extend(choice.backup.warn_of_other_clusters(&directories));
     }
     Ok(choice)
 }
@@ -199,7 +199,7 @@ fn decide(
     // A broken chain may have gone on after a manual backup, but it has ended before a scheduled one without a link.
     if !later.backup.is_scheduled() && of_chains.iter().any(|chain| chain.problem.is_some()) {
         let mention =
-            |error| anyhow!("{error}; the backup {} has a later state", later.backup.folder);
+            |error| anyhow!("{error}; the backup {} has a later state", later.backup.directory);
         return only_one(of_chains, are_rivals).map_err(mention);
     }
     // If the later state has a far earlier time, a clock was wrong.
@@ -213,11 +213,11 @@ fn only_one(mut candidates: Vec<Candidate>, are_rivals: bool) -> anyhow::Result<
     if candidates.len() <= 1 {
         return candidates.pop().map(Candidate::accept).transpose();
     }
-    let describe = |folder: &Location, choice: &Choice| {
-        format!("{folder} (reaches {})", format_millis(choice.millis))
+    let describe = |directory: &Location, choice: &Choice| {
+        format!("{directory} (reaches {})", format_millis(choice.millis))
     };
     if !are_rivals {
-        let backups = candidates.iter().map(|it| describe(&it.choice.backup.folder, &it.choice));
+        let backups = candidates.iter().map(|it| describe(&it.choice.backup.directory, &it.choice));
         bail!(
             "several states fit this time, because the clock of a node was wrong; pass one of these backups to --from, and \
              keep --at; each has a later state than the one before it: {}",
@@ -227,7 +227,10 @@ fn only_one(mut candidates: Vec<Candidate>, are_rivals: bool) -> anyhow::Result<
     // The newest chain is often the wrong one: it may come from an empty node that has replaced the lost one.
     candidates.sort_by_key(|candidate| candidate.choice.millis);
     let chains = candidates.iter().filter_map(|Candidate { choice, .. }| {
-        Some(describe(&choice.backup.folder.parent().child(&choice.backup.link()?.chain), choice))
+        Some(describe(
+            &choice.backup.directory.parent().child(&choice.backup.link()?.chain),
+            choice,
+        ))
     });
     bail!(
         "several chains fit, because several clusters or copies of a data directory have used this location; restore from \
@@ -249,7 +252,7 @@ impl Candidate {
             candidate.choice.warnings.push(warning.into());
             return Ok(candidate);
         };
-        let chain = Chain::open(backup.folder.parent().child(&link.chain)).await?;
+        let chain = Chain::open(backup.directory.parent().child(&link.chain)).await?;
         Candidate::follow(&chain, &Base { backup, link }, wanted).await
     }
 
@@ -288,7 +291,7 @@ impl Candidate {
     }
 
     fn has_backup_of(&self, other: &Candidate) -> bool {
-        self.choice.backup.folder.name() == other.choice.backup.folder.name()
+        self.choice.backup.directory.name() == other.choice.backup.directory.name()
     }
 
     fn accept(self) -> anyhow::Result<Choice> {

@@ -1,4 +1,4 @@
-//! A place for backups: a folder of this machine, or a prefix in a bucket.
+//! A place for backups: a directory of this machine, or a prefix in a bucket.
 
 use std::fmt;
 use std::ops::Range;
@@ -17,7 +17,7 @@ use tokio::task::spawn_blocking;
 use super::buckets;
 use crate::input::file;
 
-/// A folder, or a prefix in a bucket. The folder need not exist.
+/// A directory, or a prefix in a bucket. The directory need not exist.
 #[derive(Clone)]
 pub(crate) struct Location {
     pub(super) store: Arc<dyn ObjectStore>,
@@ -25,14 +25,15 @@ pub(crate) struct Location {
     /// The location as the user has written it.
     text: String,
     /// `None` for a bucket.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
 }
 
 impl Location {
     /// Reads a path, or a URL such as `s3://BUCKET/PREFIX`.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Location> {
         let invalid = || format!("cannot use the location {text:?}");
-        let (store, prefix, folder): (Arc<dyn ObjectStore>, _, _) = match text.split_once("://") {
+        let (store, prefix, directory): (Arc<dyn ObjectStore>, _, _) = match text.split_once("://")
+        {
             Some((scheme, rest)) => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let Some(store) =
@@ -49,15 +50,15 @@ impl Location {
                 bail!("{}: {problem}", invalid())
             }
             None => {
-                let folder = resolve(text.as_ref()).with_context(invalid)?;
+                let directory = resolve(text.as_ref()).with_context(invalid)?;
                 // A path of the store cannot name the server of a network drive, so the store begins at the drive.
-                let drive = folder.ancestors().last().unwrap_or(&folder);
+                let drive = directory.ancestors().last().unwrap_or(&directory);
                 let store = LocalFileSystem::new_with_prefix(drive)
                     .map_err(flatten)
                     .with_context(invalid)?;
-                let inside = folder.strip_prefix(drive)?.to_str().with_context(invalid)?;
+                let inside = directory.strip_prefix(drive)?.to_str().with_context(invalid)?;
                 let prefix = Path::parse(inside.replace(std::path::MAIN_SEPARATOR, "/"));
-                (Arc::new(store.with_fsync(true)), prefix, Some(folder))
+                (Arc::new(store.with_fsync(true)), prefix, Some(directory))
             }
         };
         let prefix = prefix.with_context(invalid)?;
@@ -65,21 +66,21 @@ impl Location {
             store,
             prefix,
             text: text.trim_end_matches(std::path::is_separator).to_owned(),
-            folder,
+            directory,
         })
     }
 
-    /// The folder with this name inside this location.
+    /// The directory with this name inside this location.
     pub(super) fn child(&self, name: &str) -> Location {
         Location {
             store: Arc::clone(&self.store),
             prefix: self.file(name),
             text: format!("{self}/{name}"),
-            folder: self.folder.as_ref().map(|folder| folder.join(name)),
+            directory: self.directory.as_ref().map(|directory| directory.join(name)),
         }
     }
 
-    /// The location that contains this folder.
+    /// The location that contains this directory.
     pub(super) fn parent(&self) -> Location {
         let mut parts: Vec<_> = self.prefix.parts().collect();
         parts.pop();
@@ -92,7 +93,10 @@ impl Location {
             store: Arc::clone(&self.store),
             prefix: Path::from_iter(parts),
             text,
-            folder: self.folder.as_ref().map(|folder| folder.parent().unwrap_or(folder).to_owned()),
+            directory: self
+                .directory
+                .as_ref()
+                .map(|directory| directory.parent().unwrap_or(directory).to_owned()),
         }
     }
 
@@ -100,20 +104,20 @@ impl Location {
         self.prefix.filename().unwrap_or_default()
     }
 
-    /// A text that is the same for all ways to write the path of a folder.
+    /// A text that is the same for all ways to write the path of a directory.
     pub(super) fn full_name(&self) -> String {
-        self.folder.as_ref().map_or_else(|| self.text.clone(), |it| it.display().to_string())
+        self.directory.as_ref().map_or_else(|| self.text.clone(), |it| it.display().to_string())
     }
 
     pub(super) fn file(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
 
-    /// The folders inside this location, in the order of their names.
+    /// The directories inside this location, in the order of their names.
     pub(super) async fn children(&self) -> anyhow::Result<Vec<Location>> {
-        let mut folders = self.list().await?.common_prefixes;
-        folders.sort();
-        Ok(folders.iter().filter_map(Path::filename).map(|name| self.child(name)).collect())
+        let mut directories = self.list().await?.common_prefixes;
+        directories.sort();
+        Ok(directories.iter().filter_map(Path::filename).map(|name| self.child(name)).collect())
     }
 
     /// The names and the sizes of the files inside this location.
@@ -166,8 +170,8 @@ impl Location {
     pub(super) async fn create(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
         let content = Bytes::from(content);
         let created = self.put(name, content.clone(), PutMode::Create).await;
-        // In a folder, the store needs a hard link for this, and many network drives have none.
-        if created.is_err() && self.folder.is_some() && !self.contains(name).await? {
+        // In a directory, the store needs a hard link for this, and many network drives have none.
+        if created.is_err() && self.directory.is_some() && !self.contains(name).await? {
             return self.put(name, content, PutMode::Overwrite).await;
         }
         created
@@ -179,11 +183,11 @@ impl Location {
                 .put_opts(&self.file(name), content.into(), mode.into())
                 .await
                 .map_err(flatten)?;
-            // The store syncs folders only on Unix.
-            if let Some(folder) = self.folder.clone()
+            // The store syncs directories only on Unix.
+            if let Some(directory) = self.directory.clone()
                 && cfg!(windows)
             {
-                spawn_blocking(move || open_for_sync(&folder)?.sync_all()).await??;
+                spawn_blocking(move || open_for_sync(&directory)?.sync_all()).await??;
             }
             anyhow::Ok(())
         };
@@ -201,9 +205,11 @@ impl Location {
     pub(super) async fn delete(&self, first: &str) -> anyhow::Result<()> {
         let delete = async {
             self.delete_if_present(&self.file(first)).await?;
-            match &self.folder {
+            match &self.directory {
                 // The store does not list the temporary files of a killed writer.
-                Some(folder) if folder.exists() => tokio::fs::remove_dir_all(folder).await?,
+                Some(directory) if directory.exists() => {
+                    tokio::fs::remove_dir_all(directory).await?
+                }
                 Some(_) => {}
                 None => {
                     let files = self.store.list(Some(&self.prefix)).map_ok(|file| file.location);
@@ -220,11 +226,11 @@ impl Location {
         delete.await.map_err(flatten).with_context(|| format!("cannot delete {self}"))
     }
 
-    /// Deletes a folder whose listing is empty. If that listing was wrong, the files stay.
+    /// Deletes a directory whose listing is empty. If that listing was wrong, the files stay.
     pub(super) async fn delete_if_empty(&self) -> anyhow::Result<()> {
-        let deleted = match self.folder.clone() {
-            Some(folder) => {
-                spawn_blocking(move || delete_leftover(&folder)).await?.map_err(flatten)
+        let deleted = match self.directory.clone() {
+            Some(directory) => {
+                spawn_blocking(move || delete_leftover(&directory)).await?.map_err(flatten)
             }
             None => self.delete_directory_of_bucket().await.map_err(flatten),
         };
@@ -262,15 +268,15 @@ pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
     anyhow!("{text}{}", buckets::hint_for(&text))
 }
 
-/// Deletes a folder that has only the temporary files of a killed writer, such as `partition-0.snapshot.gz#1`.
-fn delete_leftover(folder: &std::path::Path) -> std::io::Result<()> {
-    for file in std::fs::read_dir(folder)? {
+/// Deletes a directory that has only the temporary files of a killed writer, such as `partition-0.snapshot.gz#1`.
+fn delete_leftover(directory: &std::path::Path) -> std::io::Result<()> {
+    for file in std::fs::read_dir(directory)? {
         let file = file?;
         if file.file_name().to_string_lossy().contains('#') {
             std::fs::remove_file(file.path())?;
         }
     }
-    std::fs::remove_dir(folder)
+    std::fs::remove_dir(directory)
 }
 
 /// Returns an absolute path without `..`, which the store refuses. The end of the path need not exist.

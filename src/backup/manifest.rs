@@ -110,7 +110,7 @@ pub(crate) struct Manifest {
 /// Says where the log after a backup is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChainLink {
-    /// The name of a folder beside the backup.
+    /// The name of a directory beside the backup.
     pub(super) chain: String,
     /// The backup contains all entries up to the end of this file, and perhaps some of the next files.
     pub(super) after_file: u64,

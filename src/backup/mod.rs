@@ -1,4 +1,4 @@
-//! Stores backups in a folder or in a bucket, and restores them. The package `cluster` supplies the snapshots.
+//! Stores backups in a directory or in a bucket, and restores them. The package `cluster` supplies the snapshots.
 //!
 //! ```text
 //! <location>/2026-12-25T18-30-00.123Z_9f3a01bc/     time, random number of the cluster, and perhaps `_scheduled`
@@ -11,13 +11,13 @@
 //!     0000000001.log …                              the log of all groups, if continuous backups are on
 //! ```
 //!
-//! - [`location`]: a folder or a prefix in a bucket;
+//! - [`location`]: a directory or a prefix in a bucket;
 //! - [`manifest`]: the names, the description and the checksums of a backup;
 //! - [`write`](mod@write): stores a backup;
 //! - [`encryption`]: encrypts and decrypts its snapshots;
 //! - [`read`]: lists and verifies backups;
 //! - [`choice`]: finds the backup and the moment for a restore, and [`timeline`] notices a wrong clock;
-//! - [`restore`]: creates a data folder, and reports its [`progress`];
+//! - [`restore`]: creates a data directory, and reports its [`progress`];
 //! - [`repartition`]: restores into other partitions;
 //! - [`freeze`]: restores with frozen task hubs;
 //! - [`replay`]: applies the log up to the moment;

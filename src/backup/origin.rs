@@ -39,7 +39,7 @@ impl Origin {
         let mut own = BTreeSet::from_iter(of_nodes);
         let mut origin = record.origin.unwrap_or_else(|| cluster.origin());
 
-        // The folders of version 0.1.1 have no record of the cluster id.
+        // The directories of version 0.1.1 have no record of the cluster id.
         let is_new_copy =
             record.cluster.as_ref().map_or(source.is_copy, |id| *id != source.cluster);
         if is_new_copy {
@@ -70,9 +70,9 @@ impl Origin {
         if self.originals.is_empty() {
             return Ok(());
         }
-        for folder in location.children().await? {
-            let of_backup = BackupName::parse(folder.name()).map(|name| name.origin);
-            let number = of_backup.or_else(|| chain_origin(&folder));
+        for directory in location.children().await? {
+            let of_backup = BackupName::parse(directory.name()).map(|name| name.origin);
+            let number = of_backup.or_else(|| chain_origin(&directory));
             if number.is_some_and(|number| self.originals.contains(&number)) {
                 bail!(
                     "this cluster is a copy, and {location} has backups of the original, so it stores nothing there; \

@@ -27,7 +27,7 @@ const PIPE_BYTES: usize = 1 << 20;
 /// A complete backup with an intact manifest. Its snapshots are not verified yet.
 #[derive(Clone)]
 pub(crate) struct StoredBackup {
-    pub(crate) folder: Location,
+    pub(crate) directory: Location,
     pub(crate) manifest: Manifest,
     checksums: Checksums,
     /// Beginning of the SHA-256 of the file with the checksums.
@@ -36,18 +36,18 @@ pub(crate) struct StoredBackup {
     pub(crate) warning: Option<String>,
 }
 
-/// Returns the folders of all backups in a location, the oldest first. Includes incomplete backups.
+/// Returns the directories of all backups in a location, the oldest first. Includes incomplete backups.
 pub(crate) async fn list(location: &Location) -> anyhow::Result<Vec<Location>> {
-    let mut folders = location.children().await?;
-    folders.retain(|folder| BackupName::parse(folder.name()).is_some());
-    Ok(folders)
+    let mut directories = location.children().await?;
+    directories.retain(|directory| BackupName::parse(directory.name()).is_some());
+    Ok(directories)
 }
 
 /// The backups of a location, or those of one chain. All lists have the oldest backup first.
 pub(crate) struct Inventory {
     pub(super) location: Location,
-    /// The folders of the backups, also the incomplete ones.
-    pub(crate) folders: Vec<Location>,
+    /// The directories of the backups, also the incomplete ones.
+    pub(crate) directories: Vec<Location>,
     pub(super) backups: Vec<StoredBackup>,
     /// The time in the name of each backup whose manifest cannot be read, and the reason.
     pub(crate) unreadable: Vec<(i64, anyhow::Error)>,
@@ -58,47 +58,50 @@ impl Inventory {
     pub(crate) async fn read(from: &Location) -> anyhow::Result<Inventory> {
         let origin = chain_origin(from);
         let location = if origin.is_some() { from.parent() } else { from.clone() };
-        let (mut chains, mut folders): (Vec<_>, Vec<_>) =
+        let (mut chains, mut directories): (Vec<_>, Vec<_>) =
             location.children().await?.into_iter().partition(|it| chain_origin(it).is_some());
-        folders.retain(|folder| BackupName::parse(folder.name()).is_some());
+        directories.retain(|directory| BackupName::parse(directory.name()).is_some());
 
-        let open = |folder: Location| async move { StoredBackup::open(&folder).await };
+        let open = |directory: Location| async move { StoredBackup::open(&directory).await };
         let opened: Vec<_> =
-            stream::iter(folders.clone()).map(open).buffered(PARALLEL_READS).collect().await;
+            stream::iter(directories.clone()).map(open).buffered(PARALLEL_READS).collect().await;
         let mut backups = Vec::<StoredBackup>::new();
         let mut failures = Vec::new();
-        for (folder, result) in folders.iter().zip(opened) {
+        for (directory, result) in directories.iter().zip(opened) {
             match result {
                 Ok(backup) => backups.extend(backup),
-                Err(error) => failures.push((folder.clone(), error)),
+                Err(error) => failures.push((directory.clone(), error)),
             }
         }
         if let Some(origin) = origin {
             backups.retain(|backup| backup.is_base_of(from));
             // Up to version 0.1.1, a base can have another number than its chain.
             let mut numbers =
-                Vec::from_iter(backups.iter().filter_map(|it| origin_in_name(&it.folder)));
+                Vec::from_iter(backups.iter().filter_map(|it| origin_in_name(&it.directory)));
             numbers.push(origin);
-            let is_own =
-                |folder: &Location| origin_in_name(folder).is_some_and(|it| numbers.contains(&it));
-            folders.retain(is_own);
-            failures.retain(|(folder, _)| is_own(folder));
+            let is_own = |directory: &Location| {
+                origin_in_name(directory).is_some_and(|it| numbers.contains(&it))
+            };
+            directories.retain(is_own);
+            failures.retain(|(directory, _)| is_own(directory));
             chains.clear();
         }
-        let unreadable =
-            failures.into_iter().map(|(folder, error)| (time_in_name(&folder), error)).collect();
+        let unreadable = failures
+            .into_iter()
+            .map(|(directory, error)| (time_in_name(&directory), error))
+            .collect();
         let is_known = |chain| backups.iter().any(|it| it.is_base_of(chain) || it.succeeds(chain));
         let has_chain_without_base = !chains.iter().all(is_known);
-        Ok(Inventory { location, folders, backups, unreadable, has_chain_without_base })
+        Ok(Inventory { location, directories, backups, unreadable, has_chain_without_base })
     }
 }
 
-fn time_in_name(folder: &Location) -> i64 {
-    BackupName::parse(folder.name()).map_or(0, |name| name.millis)
+fn time_in_name(directory: &Location) -> i64 {
+    BackupName::parse(directory.name()).map_or(0, |name| name.millis)
 }
 
-fn origin_in_name(folder: &Location) -> Option<u32> {
-    BackupName::parse(folder.name()).map(|name| name.origin)
+fn origin_in_name(directory: &Location) -> Option<u32> {
+    BackupName::parse(directory.name()).map(|name| name.origin)
 }
 
 pub(super) fn no_backup(location: &Location) -> anyhow::Error {
@@ -124,8 +127,8 @@ impl StoredBackup {
                 .ok_or_else(|| no_backup(location));
         }
         let backups = list(location).await?;
-        for folder in std::iter::once(location).chain(backups.iter().rev()) {
-            if let Some(backup) = StoredBackup::open(folder).await? {
+        for directory in std::iter::once(location).chain(backups.iter().rev()) {
+            if let Some(backup) = StoredBackup::open(directory).await? {
                 return Ok(StoredBackup {
                     warning: backup.warn_of_other_clusters(&backups),
                     ..backup
@@ -141,11 +144,12 @@ impl StoredBackup {
     }
 
     pub(super) fn is_scheduled(&self) -> bool {
-        BackupName::parse(self.folder.name()).is_some_and(|name| name.kind == BackupKind::Scheduled)
+        BackupName::parse(self.directory.name())
+            .is_some_and(|name| name.kind == BackupKind::Scheduled)
     }
 
     pub(super) fn has_cluster_of(&self, other: &StoredBackup) -> bool {
-        origin_in_name(&self.folder) == origin_in_name(&other.folder)
+        origin_in_name(&self.directory) == origin_in_name(&other.directory)
     }
 
     /// Whether the chain of this backup comes after that one.
@@ -160,46 +164,55 @@ impl StoredBackup {
 
     pub(super) fn warn_of_other_clusters(&self, backups: &[Location]) -> Option<String> {
         let of_chain =
-            self.link().and_then(|it| chain_origin(&self.folder.parent().child(&it.chain)));
-        let own = [origin_in_name(&self.folder), of_chain];
-        let other = backups.iter().rfind(|folder| !own.contains(&origin_in_name(folder)))?;
+            self.link().and_then(|it| chain_origin(&self.directory.parent().child(&it.chain)));
+        let own = [origin_in_name(&self.directory), of_chain];
+        let other = backups.iter().rfind(|directory| !own.contains(&origin_in_name(directory)))?;
         Some(format!(
             "this location has backups of several clusters; {} was chosen because it is the newest that fits; if you mean \
              another cluster, name its backup, such as {other}",
-            self.folder.name()
+            self.directory.name()
         ))
     }
 
     /// A time that is higher for a newer state, even after a clock was ahead.
     pub(super) fn order(&self) -> i64 {
-        time_in_name(&self.folder)
+        time_in_name(&self.directory)
     }
 
     /// Reads the manifest of a backup. Returns `None` if the backup is incomplete.
-    pub(crate) async fn open(folder: &Location) -> anyhow::Result<Option<StoredBackup>> {
-        let Some(text) = folder.read(CHECKSUMS).await? else {
+    pub(crate) async fn open(directory: &Location) -> anyhow::Result<Option<StoredBackup>> {
+        let Some(text) = directory.read(CHECKSUMS).await? else {
             // Otherwise a wrong answer of the store would make a restore take an older backup.
-            let is_listed = origin_in_name(folder).is_some() && folder.lists(CHECKSUMS).await?;
+            let is_listed =
+                origin_in_name(directory).is_some() && directory.lists(CHECKSUMS).await?;
             // The backup may have been completed just now.
             ensure!(
-                !is_listed || folder.contains(CHECKSUMS).await?,
-                "the store lists {folder}/{CHECKSUMS}, but does not return it; try again later"
+                !is_listed || directory.contains(CHECKSUMS).await?,
+                "the store lists {directory}/{CHECKSUMS}, but does not return it; try again later"
             );
             return Ok(None);
         };
         let checksums = Checksums::parse(&String::from_utf8_lossy(&text));
         let id = id_of(digest::digest(&SHA256, &text));
-        let text = folder.read(MANIFEST).await?;
-        let text = text.ok_or_else(|| damaged(folder, MANIFEST, "is missing"))?;
+        let text = directory.read(MANIFEST).await?;
+        let text = text.ok_or_else(|| damaged(directory, MANIFEST, "is missing"))?;
         if !checksums.matches(MANIFEST, digest::digest(&SHA256, &text)) {
-            return Err(damaged(folder, MANIFEST, "has a wrong checksum"));
+            return Err(damaged(directory, MANIFEST, "has a wrong checksum"));
         }
         let manifest = serde_json::from_slice::<Manifest>(&text).ok();
         let manifest =
             manifest.filter(|manifest| manifest.format <= FORMAT).with_context(|| {
-                format!("the backup {folder} has an unknown format; use a newer version of durahub")
+                format!(
+                    "the backup {directory} has an unknown format; use a newer version of durahub"
+                )
             })?;
-        Ok(Some(StoredBackup { folder: folder.clone(), manifest, checksums, id, warning: None }))
+        Ok(Some(StoredBackup {
+            directory: directory.clone(),
+            manifest,
+            checksums,
+            id,
+            warning: None,
+        }))
     }
 
     /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.
@@ -222,7 +235,7 @@ impl StoredBackup {
             if let Err(error) = decrypt.await? {
                 let name = self.manifest.snapshot_name(group);
                 return Err(damaged(
-                    &self.folder,
+                    &self.directory,
                     &name,
                     &format!("cannot be decrypted ({error})"),
                 ));
@@ -243,7 +256,7 @@ impl StoredBackup {
         let path = key_file.with_context(|| {
             format!(
                 "the backup {} is encrypted for {}; name the file with the secret key in --secret-key-file or in the setting backup.secret_key_file",
-                self.folder,
+                self.directory,
                 describe(public_keys.iter().map(String::as_str))
             )
         })?;
@@ -257,11 +270,11 @@ impl StoredBackup {
         mut to: impl AsyncWrite + Unpin,
         copied: impl Fn(usize),
     ) -> anyhow::Result<()> {
-        let (folder, name) = (&self.folder, self.manifest.snapshot_name(group));
-        let cannot_copy = || format!("cannot copy {folder}/{name}");
-        let mut pieces = match folder.store.get(&folder.file(&name)).await {
+        let (directory, name) = (&self.directory, self.manifest.snapshot_name(group));
+        let cannot_copy = || format!("cannot copy {directory}/{name}");
+        let mut pieces = match directory.store.get(&directory.file(&name)).await {
             Err(object_store::Error::NotFound { .. }) => {
-                return Err(damaged(folder, &name, "is missing"));
+                return Err(damaged(directory, &name, "is missing"));
             }
             file => file.map_err(flatten).with_context(cannot_copy)?.into_stream(),
         };
@@ -276,7 +289,7 @@ impl StoredBackup {
         to.flush().await.with_context(cannot_copy)?;
         match self.checksums.matches(&name, hash.finish()) {
             true => Ok(()),
-            false => Err(damaged(folder, &name, "has a wrong checksum")),
+            false => Err(damaged(directory, &name, "has a wrong checksum")),
         }
     }
 }
@@ -292,6 +305,6 @@ pub(super) fn decode<'a>(
     })
 }
 
-fn damaged(folder: &Location, file: &str, defect: &str) -> anyhow::Error {
-    anyhow!("the backup {folder} is damaged: its file {file} {defect}; choose another backup")
+fn damaged(directory: &Location, file: &str, defect: &str) -> anyhow::Error {
+    anyhow!("the backup {directory} is damaged: its file {file} {defect}; choose another backup")
 }

@@ -49,7 +49,7 @@ impl LogToApply {
                 spawn_blocking(move || file.entries(keys.as_ref())).await?.map_err(broken)?;
             let applied = spawn_blocking(move || replay.apply(&entries).map(|()| replay)).await?;
             replay = applied
-                .with_context(|| format!("cannot apply file {number} of {}", chain.folder))?;
+                .with_context(|| format!("cannot apply file {number} of {}", chain.directory))?;
 
             if let Some(moment) = moment {
                 let mut hashes = replay.state_hashes().into_iter().zip(moment.state_hashes);

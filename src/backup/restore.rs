@@ -1,4 +1,4 @@
-//! Creates the data folder of a node from a stored backup.
+//! Creates the data directory of a node from a stored backup.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ impl Default for RestoreOptions {
     }
 }
 
-/// Loads the snapshots of a backup into the data folder.
+/// Loads the snapshots of a backup into the data directory.
 struct Loader<'a> {
     data_dir: &'a Path,
     backup: &'a StoredBackup,
@@ -131,7 +131,7 @@ impl Loader<'_> {
         self.write(finish).await
     }
 
-    /// Runs a step that writes to the data folder, on a thread that may block.
+    /// Runs a step that writes to the data directory, on a thread that may block.
     async fn write<T: Send + 'static>(
         &self,
         step: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
@@ -155,7 +155,7 @@ impl Loader<'_> {
 }
 
 impl Choice {
-    /// Creates the data folder of one node of a new cluster. After an error, the folder contains no data.
+    /// Creates the data directory of one node of a new cluster. After an error, the directory contains no data.
     pub(crate) async fn restore(
         &self,
         data_dir: &Path,
@@ -167,9 +167,9 @@ impl Choice {
         ensure!(
             backup.manifest.command_set <= COMMAND_SET,
             "the backup {} comes from a newer build of durahub (version {version}); restore it with that build",
-            backup.folder
+            backup.directory
         );
-        ensure!(partitions > 0, "the backup {} is damaged: it has no partitions", backup.folder);
+        ensure!(partitions > 0, "the backup {} is damaged: it has no partitions", backup.directory);
         let keys = backup.secret_keys(options.key_file.as_deref())?;
         let mut point = match &self.log {
             Some(log) => log.restore_point(partitions),

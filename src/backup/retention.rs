@@ -4,7 +4,7 @@
 //! the backups of the lost cluster.
 //!
 //! A deletion is for good, but a store can refuse a read, as for an archived file, or wrongly say that a file is missing. So
-//! retention decides from listings where it can, keeps whatever it is unsure of, and only warns of a folder that fails.
+//! retention decides from listings where it can, keeps whatever it is unsure of, and only warns of a directory that fails.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::telemetry::metrics::BACKUP_DELETE_FAILURES;
 
 /// A complete scheduled backup.
 pub(super) struct KeptBackup {
-    pub(super) folder: Location,
+    pub(super) directory: Location,
     /// The time in its name.
     pub(super) millis: i64,
     needs: Needs,
@@ -32,7 +32,7 @@ enum Needs {
     Unknown,
 }
 
-/// What the folder of a backup contains.
+/// What the directory of a backup contains.
 enum Content {
     Complete(Needs),
     Incomplete,
@@ -71,7 +71,7 @@ pub(super) struct Retention<'a> {
     location: &'a Location,
     origin: &'a Origin,
     keep: usize,
-    /// The names of deleted backups. A store may go on listing their folders, and each look at one would cost calls.
+    /// The names of deleted backups. A store may go on listing their directories, and each look at one would cost calls.
     deleted: BTreeSet<String>,
 }
 
@@ -86,18 +86,18 @@ impl<'a> Retention<'a> {
         &mut self,
         may_be_current: impl Fn(&str) -> bool,
     ) -> anyhow::Result<Vec<KeptBackup>> {
-        let mut folders = self.location.children().await?;
-        let listed = BTreeSet::from_iter(folders.iter().map(Location::name));
+        let mut directories = self.location.children().await?;
+        let listed = BTreeSet::from_iter(directories.iter().map(Location::name));
         self.deleted.retain(|name| listed.contains(name.as_str()));
-        folders.retain(|folder| !self.deleted.contains(folder.name()));
+        directories.retain(|directory| !self.deleted.contains(directory.name()));
 
         let is_own =
-            |folder: &&Location| chain_origin(folder).is_some_and(|it| self.origin.owns(it));
-        let chains: Vec<_> = folders.iter().filter(is_own).collect();
-        let (kept, needs) = self.apply_to_backups(&folders, !chains.is_empty()).await;
+            |directory: &&Location| chain_origin(directory).is_some_and(|it| self.origin.owns(it));
+        let chains: Vec<_> = directories.iter().filter(is_own).collect();
+        let (kept, needs) = self.apply_to_backups(&directories, !chains.is_empty()).await;
         if !needs.iter().any(|it| matches!(it, Needs::Unknown)) {
-            for folder in chains {
-                succeeds(shorten(folder, &needs, &may_be_current).await);
+            for directory in chains {
+                succeeds(shorten(directory, &needs, &may_be_current).await);
             }
         }
         Ok(kept)
@@ -106,18 +106,18 @@ impl<'a> Retention<'a> {
     /// Also returns the needs of all backups that remain in the location, whether they are wanted or not.
     async fn apply_to_backups(
         &mut self,
-        folders: &[Location],
+        directories: &[Location],
         has_chains: bool,
     ) -> (Vec<KeptBackup>, Vec<Needs>) {
         let mut kept: Vec<KeptBackup> = Vec::new();
         let mut regular = 0;
         let mut all_needs = Vec::new();
-        for folder in folders.iter().rev() {
-            let Some(name) = BackupName::parse(folder.name()) else { continue };
+        for directory in directories.iter().rev() {
+            let Some(name) = BackupName::parse(directory.name()) else { continue };
             if !self.origin.owns(name.origin) || name.kind != BackupKind::Scheduled {
                 continue;
             }
-            let content = inspect(folder, has_chains).await.unwrap_or_else(|error| {
+            let content = inspect(directory, has_chains).await.unwrap_or_else(|error| {
                 tracing::warn!(
                     error = format!("{error:#}"),
                     "a backup does not count for backup.keep"
@@ -127,18 +127,19 @@ impl<'a> Retention<'a> {
             let needs = content.needs();
             if regular >= self.keep {
                 // An old leftover that cannot be deleted must not hold the chains for ever.
-                if self.delete(folder, &content).await || matches!(content, Content::Empty) {
+                if self.delete(directory, &content).await || matches!(content, Content::Empty) {
                     continue;
                 }
             } else if let Content::Complete(needs) = content {
-                let backup = KeptBackup { folder: folder.clone(), millis: name.millis, needs };
+                let backup =
+                    KeptBackup { directory: directory.clone(), millis: name.millis, needs };
                 regular += usize::from(!backup.is_extra());
                 kept.push(backup);
             } else if !kept.is_empty() {
                 // Only the newest backup may still be on its way, from a former leader.
                 match content {
-                    Content::Incomplete => _ = self.delete(folder, &content).await,
-                    Content::Empty => _ = succeeds(folder.delete_if_empty().await),
+                    Content::Incomplete => _ = self.delete(directory, &content).await,
+                    Content::Empty => _ = succeeds(directory.delete_if_empty().await),
                     Content::Complete(_) | Content::Unknown => {}
                 }
             }
@@ -147,37 +148,37 @@ impl<'a> Retention<'a> {
         (kept, all_needs)
     }
 
-    async fn delete(&mut self, folder: &Location, content: &Content) -> bool {
+    async fn delete(&mut self, directory: &Location, content: &Content) -> bool {
         let is_deleted = succeeds(match content {
-            Content::Empty => folder.delete_if_empty().await,
-            _ => folder.delete(CHECKSUMS).await,
+            Content::Empty => directory.delete_if_empty().await,
+            _ => directory.delete(CHECKSUMS).await,
         });
         if is_deleted {
-            self.deleted.insert(folder.name().to_owned());
+            self.deleted.insert(directory.name().to_owned());
         }
         is_deleted
     }
 }
 
-async fn inspect(folder: &Location, has_chains: bool) -> anyhow::Result<Content> {
-    let names: Vec<_> = folder.files().await?.into_iter().map(|(name, _)| name).collect();
+async fn inspect(directory: &Location, has_chains: bool) -> anyhow::Result<Content> {
+    let names: Vec<_> = directory.files().await?.into_iter().map(|(name, _)| name).collect();
     if names.is_empty() {
         return Ok(Content::Empty);
     }
     // A backup is incomplete only if the listing and a read agree.
-    if !names.iter().any(|name| name == CHECKSUMS) && !folder.contains(CHECKSUMS).await? {
+    if !names.iter().any(|name| name == CHECKSUMS) && !directory.contains(CHECKSUMS).await? {
         return Ok(Content::Incomplete);
     }
     Ok(Content::Complete(match names.iter().find_map(|name| BaseMark::parse(name)) {
         Some(mark) => Needs::Files(mark),
-        None if has_chains => needs_by_manifest(folder).await,
+        None if has_chains => needs_by_manifest(directory).await,
         None => Needs::Nothing,
     }))
 }
 
 /// The bases of version 0.1.1 have no mark.
-async fn needs_by_manifest(folder: &Location) -> Needs {
-    match read_manifest(folder).await {
+async fn needs_by_manifest(directory: &Location) -> Needs {
+    match read_manifest(directory).await {
         Some(Manifest { log: Some(link), .. }) => Needs::Files(link.mark()),
         Some(_) => Needs::Nothing,
         None => Needs::Unknown,
@@ -185,33 +186,33 @@ async fn needs_by_manifest(folder: &Location) -> Needs {
 }
 
 /// Warns and returns `None` if the manifest cannot be read.
-pub(super) async fn read_manifest(folder: &Location) -> Option<Manifest> {
+pub(super) async fn read_manifest(directory: &Location) -> Option<Manifest> {
     let read = async {
-        let text = folder.read(MANIFEST).await?;
+        let text = directory.read(MANIFEST).await?;
         let text = text.ok_or_else(|| anyhow::anyhow!("the store does not return {MANIFEST}"))?;
         anyhow::Ok(serde_json::from_slice(&text)?)
     };
     let warn = |error: &anyhow::Error| {
         let error = format!("{error:#}");
-        tracing::warn!(backup = %folder, error, "a backup cannot be read; it stays until newer ones replace it");
+        tracing::warn!(backup = %directory, error, "a backup cannot be read; it stays until newer ones replace it");
     };
     read.await.inspect_err(warn).ok()
 }
 
 /// Deletes the files of a chain that no backup needs.
 async fn shorten(
-    folder: &Location,
+    directory: &Location,
     needs: &[Needs],
     may_be_current: impl Fn(&str) -> bool,
 ) -> anyhow::Result<()> {
     let first_file = |needs: &Needs| match needs {
-        Needs::Files(mark) if mark.chain == folder.name() => Some(mark.after_file),
+        Needs::Files(mark) if mark.chain == directory.name() => Some(mark.after_file),
         _ => None,
     };
-    let chain = Chain::open(folder.clone()).await?;
+    let chain = Chain::open(directory.clone()).await?;
     match needs.iter().filter_map(first_file).min() {
         Some(first) => chain.delete_before(first).await,
-        None if may_be_current(folder.name()) => Ok(()),
+        None if may_be_current(directory.name()) => Ok(()),
         None => chain.delete().await,
     }
 }

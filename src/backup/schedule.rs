@@ -162,8 +162,9 @@ impl BackupSchedule {
             tracing::info!(error = format!("{error:#}"), "a scheduled backup starts again");
         };
         let begin = || self.cluster.backup(false);
-        let (folder, manifest) = write_with_retries(&self.location, &options, begin, warn).await?;
-        tracing::info!(backup = %folder, bytes = manifest.bytes, "stored a scheduled backup");
+        let (directory, manifest) =
+            write_with_retries(&self.location, &options, begin, warn).await?;
+        tracing::info!(backup = %directory, bytes = manifest.bytes, "stored a scheduled backup");
         Ok(())
     }
 
@@ -175,7 +176,7 @@ impl BackupSchedule {
         let now = self.clock.now_millis();
         let latest = now + CLOCK_TOLERANCE_MILLIS.min(millis(self.interval));
         for backup in backups {
-            let time = match read_manifest(&backup.folder).await {
+            let time = match read_manifest(&backup.directory).await {
                 Some(manifest) => manifest.millis(),
                 None => backup.millis.min(now),
             };
@@ -220,8 +221,8 @@ impl BackupSchedule {
         let base =
             kept.iter().find(|backup| backup.mark().is_some_and(|it| streak.continues(it)))?;
         let has_same_keys =
-            read_manifest(&base.folder).await?.encrypted_for == archiver.keys.texts();
-        let lacks_file = self.lacks_file(&base.folder, base.mark()?).await.unwrap_or(true);
+            read_manifest(&base.directory).await?.encrypted_for == archiver.keys.texts();
+        let lacks_file = self.lacks_file(&base.directory, base.mark()?).await.unwrap_or(true);
         (has_same_keys && !lacks_file).then_some(base)
     }
 
@@ -236,9 +237,9 @@ impl BackupSchedule {
         loop {
             sleep(pause).await;
             let began = Instant::now();
-            if self.lacks_file(&base.folder, mark).await? {
+            if self.lacks_file(&base.directory, mark).await? {
                 counter!(BACKUP_GAPS).increment(1);
-                tracing::warn!(backup = %base.folder, "this backup or a later file of its chain has disappeared");
+                tracing::warn!(backup = %base.directory, "this backup or a later file of its chain has disappeared");
                 return Ok(());
             }
             pause = shortest_pause.max(began.elapsed() * BASE_CHECK_IDLE_FACTOR);

@@ -70,7 +70,7 @@ pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, A
     }
 }
 
-/// Stores a backup in a new folder of `location`. Returns this folder and the manifest.
+/// Stores a backup in a new directory of `location`. Returns this directory and the manifest.
 pub(crate) async fn write(
     location: &Location,
     mut stream: BackupStream,
@@ -85,20 +85,20 @@ pub(crate) async fn write(
     let names = list(location).await?.into_iter().filter_map(|it| BackupName::parse(it.name()));
     let earliest = names.filter(|name| name.origin == origin).map(|name| name.millis + 1);
     let millis = earliest.fold(manifest.time / 1_000_000, i64::max);
-    let folder = location.child(&BackupName { millis, origin, kind: options.kind }.to_string());
-    match write_files(&folder, &mut stream, &mut manifest, &keys).await {
-        Ok(()) => Ok((folder, manifest)),
+    let directory = location.child(&BackupName { millis, origin, kind: options.kind }.to_string());
+    match write_files(&directory, &mut stream, &mut manifest, &keys).await {
+        Ok(()) => Ok((directory, manifest)),
         Err(error) => {
             // Files that remain do no harm, because a restore refuses a backup without checksums.
             drop(stream);
-            let _ = folder.delete(CHECKSUMS).await;
+            let _ = directory.delete(CHECKSUMS).await;
             Err(error)
         }
     }
 }
 
 async fn write_files(
-    folder: &Location,
+    directory: &Location,
     stream: &mut BackupStream,
     manifest: &mut Manifest,
     keys: &PublicKeys,
@@ -106,10 +106,13 @@ async fn write_files(
     let (mut checksums, part_bytes) = (Checksums::default(), part_bytes()?);
     for &group in &manifest.groups {
         let name = manifest.snapshot_name(group);
-        let cannot_write = || format!("cannot write {folder}/{name}");
-        let mut file =
-            BufWriter::with_capacity(Arc::clone(&folder.store), folder.file(&name), part_bytes)
-                .with_max_concurrency(PARALLEL_PARTS);
+        let cannot_write = || format!("cannot write {directory}/{name}");
+        let mut file = BufWriter::with_capacity(
+            Arc::clone(&directory.store),
+            directory.file(&name),
+            part_bytes,
+        )
+        .with_max_concurrency(PARALLEL_PARTS);
         let mut hash = digest::Context::new(&SHA256);
         let copied = async {
             let mut encryption = Some(keys.begin_file()?);
@@ -131,12 +134,12 @@ async fn write_files(
         checksums.add(&name, hash.finish());
     }
     if let Some(link) = &manifest.log {
-        folder.write(&link.mark().to_string(), Vec::new()).await?;
+        directory.write(&link.mark().to_string(), Vec::new()).await?;
     }
     let text = serde_json::to_vec_pretty(manifest)?;
     checksums.add(MANIFEST, digest::digest(&SHA256, &text));
-    folder.write(MANIFEST, text).await?;
-    folder.write(CHECKSUMS, checksums.to_text().into()).await
+    directory.write(MANIFEST, text).await?;
+    directory.write(CHECKSUMS, checksums.to_text().into()).await
 }
 
 /// Returns the next bytes of a snapshot file. Each piece of the snapshot is a gzip member. The encryption comes back unless

@@ -158,8 +158,8 @@ async fn store(
     };
     let warn = |error: &anyhow::Error| output::note(&format!("{error:#}; the backup starts again"));
     let options = WriteOptions { kind: BackupKind::Manual, keys, link: None };
-    let (folder, _) = backup::write_with_retries(location, &options, begin, warn).await?;
-    StoredBackup::find(&folder).await
+    let (directory, _) = backup::write_with_retries(location, &options, begin, warn).await?;
+    StoredBackup::find(&directory).await
 }
 
 /// Runs `durahub restore` and prints its output. `config` contains the settings of the node.
@@ -233,12 +233,12 @@ pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> any
         return Err(Failure::new(Reason::Usage, text).into());
     }
     let options = WriteOptions { kind: BackupKind::Recovered, keys, link: None };
-    let (folder, manifest) = backup::write(&location, stream, &options).await?;
+    let (directory, manifest) = backup::write(&location, stream, &options).await?;
     let key_file = if manifest.is_encrypted() { " --secret-key-file FILE" } else { "" };
     print(&format!(
         "The remaining data is stored. Stop all nodes of the old cluster, and create the new cluster with:\n  \
          durahub restore --from {}{key_file}\n",
-        quote(&folder.to_string())
+        quote(&directory.to_string())
     ))
 }
 

@@ -1,5 +1,5 @@
 //! `durahub cluster`: shows and changes a running cluster. The command can connect to the gRPC port or the peer port of
-//! any node. Only `durahub cluster new-id` changes data folders instead.
+//! any node. Only `durahub cluster new-id` changes data directories instead.
 
 use std::path::PathBuf;
 
@@ -198,12 +198,12 @@ async fn execute(
     output::print(&result)
 }
 
-/// Gives copied data folders a new cluster id. The id is random if `id` is `None`.
-fn set_new_id(folders: &[PathBuf], id: Option<u128>) -> anyhow::Result<String> {
+/// Gives copied data directories a new cluster id. The id is random if `id` is `None`.
+fn set_new_id(directories: &[PathBuf], id: Option<u128>) -> anyhow::Result<String> {
     let random = || u128::from(clock::entropy()) << 64 | u128::from(clock::entropy());
-    let changed = set_cluster_id(folders, id.unwrap_or_else(random))?;
-    let lines = changed.iter().zip(folders).map(|(identity, folder)| {
-        format!("node {} in {}: cluster {}\n", identity.node, folder.display(), identity.cluster)
+    let changed = set_cluster_id(directories, id.unwrap_or_else(random))?;
+    let lines = changed.iter().zip(directories).map(|(identity, directory)| {
+        format!("node {} in {}: cluster {}\n", identity.node, directory.display(), identity.cluster)
     });
     let id = changed.first().map_or("", |identity| &identity.cluster);
     Ok(format!(

@@ -40,7 +40,7 @@ pub(super) async fn verify(
     let mut text = format!("{} is intact\n", describe(&backup));
     for period in periods {
         let (first, last) = (format_millis(period.first_millis), format_millis(period.last_millis));
-        text += &format!("the chain {} is intact from {first} to {last}\n", period.chain.folder);
+        text += &format!("the chain {} is intact from {first} to {last}\n", period.chain.directory);
     }
     print(&text)
 }
@@ -52,14 +52,14 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
         output::note(&problem.to_string());
     }
     let mut backups = Vec::new();
-    for folder in inventory.folders {
-        backups.push(match StoredBackup::open(&folder).await {
+    for directory in inventory.directories {
+        backups.push(match StoredBackup::open(&directory).await {
             Ok(Some(backup)) => with_period(&backup, &periods),
-            // Some stores keep the folder of a deleted backup.
-            Ok(None) if !folder.has_files().await? => continue,
-            Ok(None) => json!({"backup": folder.to_string(), "state": "incomplete"}),
+            // Some stores keep the directory of a deleted backup.
+            Ok(None) if !directory.has_files().await? => continue,
+            Ok(None) => json!({"backup": directory.to_string(), "state": "incomplete"}),
             Err(error) => {
-                json!({"backup": folder.to_string(), "state": "unreadable", "error": format!("{error:#}")})
+                json!({"backup": directory.to_string(), "state": "unreadable", "error": format!("{error:#}")})
             }
         });
     }
@@ -89,7 +89,7 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
     }
     let table = output::list(["CHAIN", "RESTORABLE FROM", "UNTIL", "SIZE"], &periods, |period| {
         [
-            output::escape_controls(&period.chain.folder.to_string()),
+            output::escape_controls(&period.chain.directory.to_string()),
             format_millis(period.first_millis),
             format_millis(period.last_millis),
             mebibytes(period.bytes()),
@@ -103,7 +103,7 @@ fn with_period(backup: &StoredBackup, periods: &[Period]) -> Value {
     let mut value = as_json(backup);
     if let Some(period) = periods.iter().find(|period| period.has_base(backup)) {
         value["restorable"] = json!({
-            "chain": period.chain.folder.to_string(),
+            "chain": period.chain.directory.to_string(),
             "from": format_millis(period.first_millis),
             "until": format_millis(period.last_millis),
             "bytes": period.bytes(),
@@ -116,12 +116,12 @@ fn with_period(backup: &StoredBackup, periods: &[Period]) -> Value {
 pub(super) fn describe(backup: &StoredBackup) -> String {
     let (time, size) = (format_time(backup.manifest.time), mebibytes(backup.manifest.bytes));
     let encrypted = if backup.manifest.is_encrypted() { ", encrypted" } else { "" };
-    format!("the backup {} (state of {time}, {size}{encrypted})", backup.folder)
+    format!("the backup {} (state of {time}, {size}{encrypted})", backup.directory)
 }
 
-pub(super) fn as_json(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Value {
+pub(super) fn as_json(StoredBackup { directory, manifest, .. }: &StoredBackup) -> Value {
     json!({
-        "backup": folder.to_string(),
+        "backup": directory.to_string(),
         "state": "complete",
         "time": format_time(manifest.time),
         "cluster": manifest.cluster,

@@ -6,7 +6,7 @@
 //! ensures that the times of its stamps never go backwards.
 //!
 //! Tests use a manual clock, which moves only when the test advances it. Timeouts and metrics use tokio's clock,
-//! because their times are never stored. A server without a data folder has a movable clock, for the tests of its users.
+//! because their times are never stored. A server without a data directory has a movable clock, for the tests of its users.
 
 mod durations;
 

@@ -16,8 +16,8 @@ struct Case<'a> {
 }
 
 fn load(case: &Case<'_>) -> Result<Config, ConfigErrors> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("durahub.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("durahub.toml");
     let command = Flags::augment_args(Command::new("durahub").no_binary_name(true));
     let mut flags = Flags::from_arg_matches(&command.get_matches_from(case.flags)).unwrap();
     if let Some(text) = case.file {

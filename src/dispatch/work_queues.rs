@@ -175,7 +175,7 @@ impl WorkQueues {
         let load = |queue: &HubQueue| HubLoad {
             held: 0,
             hold_groups: Vec::new(),
-            longest_undoing: 0,
+            longest_compensation: 0,
             longest_retry: 0,
             schedules_with_gaps: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
@@ -244,8 +244,8 @@ pub(crate) struct HubLoad {
     /// How many orchestrations are held. Only the gauges read this number from the rows.
     pub(crate) held: u64,
     pub(crate) hold_groups: Vec<HoldGroup>,
-    /// The longest time for which an orchestration has waited for its undoing, in nanoseconds.
-    pub(crate) longest_undoing: i64,
+    /// The longest time for which an orchestration has waited for its compensation, in nanoseconds.
+    pub(crate) longest_compensation: i64,
     /// The longest time for which the server has retried an activity, in nanoseconds.
     pub(crate) longest_retry: i64,
     /// How many schedules have a long gap that needs attention.
@@ -256,7 +256,7 @@ impl HubLoad {
     /// Whether there are waiting items, leased items or worker streams.
     pub(crate) fn has_any(&self) -> bool {
         self.held > 0
-            || self.longest_undoing > 0
+            || self.longest_compensation > 0
             || self.longest_retry > 0
             || self.schedules_with_gaps > 0
             || self.streams > 0
@@ -273,7 +273,7 @@ impl HubLoad {
         self.held += other.held;
         self.hold_groups.extend_from_slice(&other.hold_groups);
         self.schedules_with_gaps += other.schedules_with_gaps;
-        self.longest_undoing = self.longest_undoing.max(other.longest_undoing);
+        self.longest_compensation = self.longest_compensation.max(other.longest_compensation);
         self.longest_retry = self.longest_retry.max(other.longest_retry);
         for kind in 0..WorkKind::COUNT {
             let (waiting, leased) = other.items[kind];

@@ -33,17 +33,17 @@ use crate::telemetry::spans::SpanParent;
 /// A time in 2027, in nanoseconds since the Unix epoch.
 const NOW: i64 = 1_800_000_000_000_000_000;
 
-fn folder_with(files: &[(&str, &[u8])]) -> TempDir {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+fn directory_with(files: &[(&str, &[u8])]) -> TempDir {
+    let directory = tempfile::tempdir().expect("a temporary folder");
     for (name, content) in files {
-        std::fs::write(folder.path().join(name), content).expect("the folder is writable");
+        std::fs::write(directory.path().join(name), content).expect("the folder is writable");
     }
-    folder
+    directory
 }
 
 /// Records and segment files of the Raft log.
 pub fn log_records(input: &[u8]) {
-    fuzz::log_records(input, &folder_with(&[]).path().join("log"));
+    fuzz::log_records(input, &directory_with(&[]).path().join("log"));
 }
 
 /// A backup. The input is its manifest, a zero byte, and the snapshot of partition 1.
@@ -60,18 +60,18 @@ pub fn backup_files(input: &[u8]) {
         let hash = token_file::hash(content).map(|byte| format!("{byte:02x}")).concat();
         checksums.extend(format!("{hash}  {name}\n").bytes());
     }
-    let folder = folder_with(&[files[0], files[1], ("SHA256SUMS", &checksums)]);
+    let directory = directory_with(&[files[0], files[1], ("SHA256SUMS", &checksums)]);
     let restore = async {
         let backup =
-            StoredBackup::find(&Location::parse(&folder.path().to_string_lossy())?).await?;
+            StoredBackup::find(&Location::parse(&directory.path().to_string_lossy())?).await?;
         backup.verify(None).await?;
         let backup = Choice::from(backup);
         let config = NodeConfig::new(1, Storage::Memory, 1, std::sync::Arc::new(|| (NOW, 1)));
         backup
-            .restore(&folder.path().join("data"), config.clone(), &RestoreOptions::default())
+            .restore(&directory.path().join("data"), config.clone(), &RestoreOptions::default())
             .await?;
         let options = RestoreOptions { repartition: Some(2), ..Default::default() };
-        backup.restore(&folder.path().join("other"), config, &options).await
+        backup.restore(&directory.path().join("other"), config, &options).await
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let _ = runtime.expect("a runtime").block_on(restore);
@@ -102,7 +102,7 @@ pub fn tokens(input: &[u8]) {
             let _ = jwt::check(&token, keys, &settings);
         }
     }
-    token_file::read(&folder_with(&[("tokens", input)]).path().join("tokens"), &mut Vec::new());
+    token_file::read(&directory_with(&[("tokens", input)]).path().join("tokens"), &mut Vec::new());
     let _ = (GrantRule::parse(&text), SpanParent::parse(&text), CompletionToken::from_text(&text));
     if let Some(token) = CompletionToken::from_text(&URL_SAFE_NO_PAD.encode(input)) {
         assert_eq!(CompletionToken::from_text(&token.to_text()), Some(token));
@@ -113,9 +113,9 @@ pub fn tokens(input: &[u8]) {
 pub fn configuration(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let load = |content: &[u8], variables: &str| {
-        let folder = folder_with(&[("durahub.toml", content)]);
+        let directory = directory_with(&[("durahub.toml", content)]);
         let mut flags = Flags::default();
-        flags.config = Some(folder.path().join("durahub.toml"));
+        flags.config = Some(directory.path().join("durahub.toml"));
         Config::load(&flags, |name| {
             let mut lines = variables.lines().filter_map(|line| line.strip_prefix('#'));
             lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix('=')?.to_owned()))

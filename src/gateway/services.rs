@@ -46,7 +46,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The services that need the data of the node. Clones share the same services.
 #[derive(Clone)]
 pub(crate) struct Services {
-    /// The service for operators. `None` until the node has opened its data folder.
+    /// The service for operators. `None` until the node has opened its data directory.
     operators: watch::Sender<Option<Routes>>,
     /// All other services. `None` until the metadata and the partitions work.
     routes: watch::Sender<Option<Routes>>,

@@ -20,7 +20,7 @@ pub struct Banner<'a> {
     pub dashboard: bool,
     /// The configured task hubs. The connection string contains the first one.
     pub hubs: &'a [String],
-    /// The data folder. `None` if the node keeps its data in memory only.
+    /// The data directory. `None` if the node keeps its data in memory only.
     pub data: Option<&'a str>,
     /// Authentication and encryption of the ports. The banner warns about unprotected ports.
     pub security: PortSecurity,

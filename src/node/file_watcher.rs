@@ -138,8 +138,8 @@ mod tests {
     /// change.
     #[tokio::test(flavor = "multi_thread")]
     async fn change_before_the_watcher_starts_is_reported() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("tokens.toml");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("tokens.toml");
         std::fs::write(&path, "old").unwrap();
         let files = WatchedFiles::before_reading(vec![path.clone()]);
         std::fs::write(&path, "newer").unwrap();

@@ -58,7 +58,7 @@ impl InProcessNode {
         Ok(InProcessNode { cluster, config, scheduler, pressure, port })
     }
 
-    /// Creates the data folder of a node from snapshots, with the configured number of partitions.
+    /// Creates the data directory of a node from snapshots, with the configured number of partitions.
     pub fn repartition(
         config: &Config,
         clock: &Clock,

@@ -1,6 +1,6 @@
 //! Opens the ports of a node. If a port cannot be opened, the error says what to do.
 //!
-//! The node binds all its ports before it opens the data folder. So a port that is in use ends the start before any
+//! The node binds all its ports before it opens the data directory. So a port that is in use ends the start before any
 //! data changes. While a node starts, the connections of other nodes must be refused, because these nodes would
 //! otherwise wait for an answer. Therefore [`reserve`] binds the peer port without listening. The operating system
 //! refuses all connections to the port until [`ReservedPort::listen`] is called.

@@ -22,7 +22,7 @@ pub(crate) async fn find_backup(
     // The newest state can change before the last node restores it.
     if config.initial_cluster.len() > 1
         && at.is_none()
-        && choice.backup.folder.name() != from.name()
+        && choice.backup.directory.name() != from.name()
     {
         let warnings: String = choice.warnings.iter().map(|it| format!("; {it}")).collect();
         ensure!(
@@ -34,13 +34,13 @@ pub(crate) async fn find_backup(
         bail!(
             "all nodes of a cluster must restore the same backup, so name one backup instead of the location {from}; the \
              newest is {}{warnings}",
-            choice.backup.folder
+            choice.backup.directory
         );
     }
     Ok(choice)
 }
 
-/// Creates the data folder of a node from a backup, with the settings in the table `backup`. `report` receives lines
+/// Creates the data directory of a node from a backup, with the settings in the table `backup`. `report` receives lines
 /// about the progress.
 pub(crate) async fn restore(
     config: &Config,
@@ -73,7 +73,7 @@ pub(super) async fn restore_at_first_start(config: &Config) -> anyhow::Result<()
         for warning in &choice.warnings {
             tracing::warn!("{warning}");
         }
-        // After the restore, the node would refuse its folder, and would ignore a later `restore_repartition`.
+        // After the restore, the node would refuse its directory, and would ignore a later `restore_repartition`.
         let (old, new) = (choice.backup.manifest.partitions, config.partitions);
         ensure!(
             old == new || config.backup.restore_repartition == new,
@@ -86,6 +86,6 @@ pub(super) async fn restore_at_first_start(config: &Config) -> anyhow::Result<()
     };
     let choice = restored.await.context("backup.restore_from")?;
     let time = format_millis(choice.millis());
-    tracing::info!(backup = %choice.backup.folder, time, "restored a backup");
+    tracing::info!(backup = %choice.backup.directory, time, "restored a backup");
     Ok(())
 }

@@ -40,7 +40,7 @@ pub(crate) fn cluster_settings(
 ) -> NodeConfig {
     let storage = match config.ephemeral {
         true => Storage::Memory,
-        false => Storage::Folder(config.data_dir.clone()),
+        false => Storage::Directory(config.data_dir.clone()),
     };
     let id = config.node_id.unwrap_or(0);
     let mut settings = NodeConfig::new(id, storage, config.partitions, stamp);

@@ -60,5 +60,5 @@ pub(crate) fn enable_escape_sequences() {
     anstyle_query::windows::enable_ansi_colors();
 }
 
-/// A new file inherits the access rights of its folder.
+/// A new file inherits the access rights of its directory.
 pub(crate) fn keep_new_files_private() {}

@@ -103,7 +103,7 @@ table! {
         "Signals whose entity operation has failed in partitions that this node leads. No caller receives their error.";
     HANDLERS_FAILED = "durahub_handlers_failed_total", Counter, ["hub"],
         "Handlers of cancellations and failures that have failed, and compensation handlers that were terminated, in partitions that this node leads.";
-    LONGEST_UNDOING = "durahub_longest_undoing_seconds", Gauge, ["hub"],
+    LONGEST_COMPENSATION = "durahub_longest_undoing_seconds", Gauge, ["hub"],
         "The longest time for which an active instance has waited for its compensation, in partitions that this node leads.";
     LONGEST_RETRY = "durahub_longest_retry_seconds", Gauge, ["hub"],
         "The longest time since the first failure of an activity that the server still retries, in partitions that this node leads.";

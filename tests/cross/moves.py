@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 LINUX, WINDOWS = [sys.argv[1]], ["wine", sys.argv[2]]
-OLD_FORMATS = Path(__file__).resolve().parents[1] / "server/data_folder/formats"
+OLD_FORMATS = Path(__file__).resolve().parents[1] / "server/data_directory/formats"
 ORDERS = 40
 # The folders of older releases have this number.
 PARTITIONS = "--partitions=3"

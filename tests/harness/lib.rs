@@ -1,10 +1,10 @@
 //! Helpers for integration tests: a real server process, clients and workers.
 //!
-//! - [`server::TestServer`] runs the real binary with its own data folder, and can kill and restart it;
+//! - [`server::TestServer`] runs the real binary with its own data directory, and can kill and restart it;
 //! - [`nodes::Cluster`] makes a cluster of such servers, and [`links`] cuts their connections;
 //! - [`history_checker`] creates a load, and checks the invariants afterwards;
 //! - [`client::Client`] makes the calls of an application, one line for each call;
-//! - [`platform`] sends signals and copies folders on each system;
+//! - [`platform`] sends signals and copies directories on each system;
 //! - [`ports`] finds addresses that no other server uses;
 //! - [`worker::Worker`] is a worker whose work items the test completes one by one;
 //! - [`program::Program`] is a worker that runs orchestrators and activities given as closures;
@@ -16,7 +16,7 @@
 //!
 //! All helpers panic with the reason when something fails.
 //!
-//! `tests/server/harness_checks/mod.rs` tests this folder.
+//! `tests/server/harness_checks/mod.rs` tests this directory.
 #![allow(missing_docs, clippy::unwrap_used, clippy::print_stderr)]
 
 pub mod actions;
@@ -46,14 +46,14 @@ pub use worker::{Activity, Worker, WorkerOptions};
 pub fn binary() -> std::ffi::OsString {
     let other = std::env::var("DURAHUB_TEST_BINARY").ok().map(|path| project(&path).into());
     other.unwrap_or_else(|| {
-        // The program has the name of the test's package. Cargo puts the tests into the folder `deps` beside it.
+        // The program has the name of the test's package. Cargo puts the tests into the directory `deps` beside it.
         let name = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "durahub".into());
         let name = name + std::env::consts::EXE_SUFFIX;
         std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join(name).into()
     })
 }
 
-/// A file or folder of the project.
+/// A file or directory of the project.
 pub fn project(path: &str) -> std::path::PathBuf {
     std::path::Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap().join(path)
 }

@@ -46,19 +46,19 @@ impl Ca {
     }
 
     /// Creates a certificate with these host names and this common name.
-    pub fn issue(&self, folder: &Path, file: &str, hosts: &[&str], name: &str) -> Pair {
-        self.issue_with(folder, file, hosts, name, |_| ())
+    pub fn issue(&self, directory: &Path, file: &str, hosts: &[&str], name: &str) -> Pair {
+        self.issue_with(directory, file, hosts, name, |_| ())
     }
 
     /// Creates a certificate that expires after this time.
-    pub fn issue_for(&self, time: Duration, folder: &Path, file: &str, hosts: &[&str]) -> Pair {
+    pub fn issue_for(&self, time: Duration, directory: &Path, file: &str, hosts: &[&str]) -> Pair {
         let expiry = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(now()) + time;
-        self.issue_with(folder, file, hosts, file, |params| params.not_after = expiry)
+        self.issue_with(directory, file, hosts, file, |params| params.not_after = expiry)
     }
 
     fn issue_with(
         &self,
-        folder: &Path,
+        directory: &Path,
         file: &str,
         hosts: &[&str],
         name: &str,
@@ -73,8 +73,8 @@ impl Ca {
         let key = KeyPair::generate().unwrap();
         let signed = params.signed_by(&key, &self.issuer).unwrap();
         let pair = Pair {
-            cert: folder.join(format!("{file}.pem")),
-            key: folder.join(format!("{file}.key")),
+            cert: directory.join(format!("{file}.pem")),
+            key: directory.join(format!("{file}.key")),
         };
         std::fs::write(&pair.cert, signed.pem()).unwrap();
         std::fs::write(&pair.key, key.serialize_pem()).unwrap();

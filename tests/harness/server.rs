@@ -1,4 +1,4 @@
-//! A process of the real binary, with its own data folder and ports.
+//! A process of the real binary, with its own data directory and ports.
 //!
 //! Each start writes its log to a new file. If a test fails, the end of the last log is printed. The process is
 //! killed when the [`TestServer`] is dropped. `DURAHUB_TEST_BINARY` names another binary to test, such as a release
@@ -66,7 +66,7 @@ impl Addresses {
 /// A server process.
 pub struct TestServer {
     options: ServerOptions,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     process: Option<Child>,
     /// The current addresses. A restart may change them.
     pub addresses: Addresses,
@@ -103,11 +103,11 @@ impl TestServer {
         server
     }
 
-    /// Creates the folder and the addresses, and starts no process.
+    /// Creates the directory and the addresses, and starts no process.
     pub fn prepare(options: ServerOptions) -> TestServer {
-        let (folder, addresses) =
+        let (directory, addresses) =
             (tempfile::tempdir().expect("a temporary folder"), Addresses::free());
-        TestServer { options, folder, process: None, addresses, starts: 0, wait_limit: LIMIT }
+        TestServer { options, directory, process: None, addresses, starts: 0, wait_limit: LIMIT }
     }
 
     /// A client without a task hub header. It does not work after a restart on other ports.
@@ -127,9 +127,9 @@ impl TestServer {
         self.client().in_hub(task_hub)
     }
 
-    /// The data folder.
+    /// The data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.directory.path().join("data")
     }
 
     /// The log of the current process.
@@ -162,7 +162,7 @@ impl TestServer {
 
     /// The logs of all processes so far.
     pub fn logs(&self) -> String {
-        let path = |start| self.folder.path().join(format!("server-{start}.log"));
+        let path = |start| self.directory.path().join(format!("server-{start}.log"));
         (0..=self.starts).filter_map(|start| std::fs::read_to_string(path(start)).ok()).collect()
     }
 
@@ -219,13 +219,13 @@ impl TestServer {
         process.try_wait().expect("ask for the server's status")
     }
 
-    /// Restarts the server with the same data folder and other ports. Kills the process if it still runs.
+    /// Restarts the server with the same data directory and other ports. Kills the process if it still runs.
     pub async fn restart(&mut self) {
         self.addresses = Addresses::free();
         self.restart_same_ports().await;
     }
 
-    /// Restarts the server with the same data folder and ports, so that existing clients can reconnect.
+    /// Restarts the server with the same data directory and ports, so that existing clients can reconnect.
     pub async fn restart_same_ports(&mut self) {
         self.kill9();
         self.launch();
@@ -276,7 +276,7 @@ impl TestServer {
             .args(["--http-addr", &at.http.to_string()])
             .args(["--peer-addr", &at.peer.to_string()])
             .args(["--log-format", "json"])
-            .current_dir(self.folder.path());
+            .current_dir(self.directory.path());
         if !self.options.task_hubs.is_empty() {
             command.args(["--task-hubs", &self.options.task_hubs.join(",")]);
         }
@@ -310,17 +310,18 @@ impl TestServer {
         until_time(limit, "the server is ready", is_ready).await;
     }
 
-    /// Unpacks an archive of the project into the folder that contains the data folder.
+    /// Unpacks an archive of the project into the directory that contains the data directory.
     pub fn unpack(&self, archive: &str) {
         let mut tar = Command::new("tar");
-        let ended = output(tar.arg("-xf").arg(crate::project(archive)).current_dir(&self.folder));
+        let ended =
+            output(tar.arg("-xf").arg(crate::project(archive)).current_dir(&self.directory));
         assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     }
 
-    /// Keeps the data folder and the logs after the test. Returns their folder.
-    pub fn keep_folder(&mut self) -> &Path {
-        self.folder.disable_cleanup(true);
-        self.folder.path()
+    /// Keeps the data directory and the logs after the test. Returns their directory.
+    pub fn keep_directory(&mut self) -> &Path {
+        self.directory.disable_cleanup(true);
+        self.directory.path()
     }
 
     /// Fails if the process has ended.
@@ -331,7 +332,7 @@ impl TestServer {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.folder.path().join(format!("server-{}.log", self.starts))
+        self.directory.path().join(format!("server-{}.log", self.starts))
     }
 }
 
@@ -341,7 +342,7 @@ impl Drop for TestServer {
             show_end(&self.log_path());
         }
         if let Some(mut process) = self.process.take() {
-            // The process may have ended already. The data folder is deleted in any case.
+            // The process may have ended already. The data directory is deleted in any case.
             let _ = process.kill();
             let _ = process.wait();
         }

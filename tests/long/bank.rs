@@ -2,7 +2,7 @@
 //!
 //! Clients pay money into accounts, start orchestrations that lock two accounts and move money, and terminate some of
 //! these orchestrations (`tests/harness/history_checker/transfer_model.rs`). Workers are killed together with the work
-//! items that they hold. The server is killed at random moments and started again on its data folder. Transfers end
+//! items that they hold. The server is killed at random moments and started again on its data directory. Transfers end
 //! in every way: with and without unlocking the accounts, failed, continued as new, terminated. An account stores
 //! every operation that it has carried out. The test checks these invariants of `docs/internals/invariants.md`:
 //!

@@ -1,7 +1,7 @@
 //! The crash test: the server is killed with `kill -9` again and again while it is under load.
 //!
 //! Clients start orchestrations and raise events, and a worker runs them, all over gRPC. The server is killed at
-//! random moments and restarted with the same data folder and addresses. The test records every request and every
+//! random moments and restarted with the same data directory and addresses. The test records every request and every
 //! acknowledgement. After the last kill the load ends, and all instances must end. Then the checker compares the
 //! recorded history with the server (`tests/harness/history_checker/`). It verifies these invariants of
 //! `docs/internals/invariants.md`:
@@ -74,7 +74,7 @@ async fn crash(cycles: u64, seed: u64) -> anyhow::Result<()> {
             "{} violations:\n{}\n{summary}\ndata folder and log: {}",
             violations.len(),
             shown.join("\n"),
-            server.keep_folder().display()
+            server.keep_directory().display()
         );
     }
     // A load without interrupted work would prove nothing.

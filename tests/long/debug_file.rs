@@ -66,8 +66,8 @@ fn backtraces_of_a_split_program_are_resolved_by_its_debug_file() {
         durahub::node::panics::install();
         return call_panicking_function();
     }
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("program");
+    let directory = tempfile::tempdir().unwrap();
+    let program = directory.path().join("program");
     let split = harness::project("deploy/split-debug");
     let whole = std::env::current_exe().unwrap();
     assert!(output(Command::new(split).args([&whole, &program])).status.success());
@@ -79,8 +79,8 @@ fn backtraces_of_a_split_program_are_resolved_by_its_debug_file() {
 
     // In production the debug file is not beside the program. The backtrace then has function names, and `addr2line`
     // resolves its addresses.
-    let debug_file = folder.path().join("elsewhere");
-    std::fs::rename(folder.path().join("program.debug"), &debug_file).unwrap();
+    let debug_file = directory.path().join("elsewhere");
+    std::fs::rename(directory.path().join("program.debug"), &debug_file).unwrap();
     let Panic { place, addresses, text } = run_child(&program);
     assert!(text.contains("call_panicking_function") && !text.contains(&place), "{text}");
     // For an address in the standard library, `addr2line` decodes the line tables of all dependencies. That takes half a

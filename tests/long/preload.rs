@@ -5,7 +5,7 @@ use std::process::Command;
 use harness::wait::output;
 use tempfile::{NamedTempFile, TempPath};
 
-/// `source` is a path in this folder. The library is deleted when the result is dropped.
+/// `source` is a path in this directory. The library is deleted when the result is dropped.
 pub(crate) fn compile(source: &str) -> TempPath {
     let library = NamedTempFile::with_suffix(".so").unwrap().into_temp_path();
     let mut compile = Command::new("cc");

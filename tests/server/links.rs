@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use harness::project;
 
-/// Folders with files of tools and servers. The README creates the last two.
-const FOREIGN_FOLDERS: [&str; 5] = ["target", ".git", "node_modules", ".venv", "durahub-data"];
+/// Directories with files of tools and servers. The README creates the last two.
+const FOREIGN_DIRECTORIES: [&str; 5] = ["target", ".git", "node_modules", ".venv", "durahub-data"];
 
-fn text_files(folder: &Path, found: &mut Vec<(PathBuf, String)>) {
-    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+fn text_files(directory: &Path, found: &mut Vec<(PathBuf, String)>) {
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
         let name = path.file_name().unwrap().to_str().unwrap();
         if path.is_file() {
             found.extend(fs::read_to_string(&path).ok().map(|text| (path.clone(), text)));
-        } else if path.is_dir() && !FOREIGN_FOLDERS.contains(&name) {
+        } else if path.is_dir() && !FOREIGN_DIRECTORIES.contains(&name) {
             text_files(&path, found);
         }
     }
@@ -30,9 +30,9 @@ fn anchor(heading: &str) -> String {
     text.chars().filter(|it| it.is_alphanumeric() || "-_".contains(*it)).collect()
 }
 
-fn is_valid(file: &Path, folder: &Path, link: &str) -> bool {
+fn is_valid(file: &Path, directory: &Path, link: &str) -> bool {
     let (path, wanted) = link.split_once('#').unwrap_or((link, ""));
-    let target = if path.is_empty() { file.to_owned() } else { folder.join(path) };
+    let target = if path.is_empty() { file.to_owned() } else { directory.join(path) };
     let has_anchor = || {
         let text = fs::read_to_string(&target).unwrap();
         prose(&text).any(|line| line.starts_with('#') && anchor(line) == wanted)
@@ -56,7 +56,7 @@ fn all_links_and_anchors_exist() {
         let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
         links.extend(pages.map(|link| (root.as_path(), link.trim_end_matches('.'))));
         count += links.len();
-        links.retain(|(folder, link)| !is_valid(file, folder, link));
+        links.retain(|(directory, link)| !is_valid(file, directory, link));
         broken.extend(links.iter().map(|(_, link)| format!("{}: {link}", file.display())));
     }
     assert!(broken.is_empty(), "{broken:#?}");

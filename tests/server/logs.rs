@@ -9,7 +9,7 @@ use harness::{Client, TestServer};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Child;
 
-/// A server process whose standard error the test controls. `home` provides its data folder and its addresses, and
+/// A server process whose standard error the test controls. `home` provides its data directory and its addresses, and
 /// does not run.
 struct Node {
     home: TestServer,

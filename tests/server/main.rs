@@ -10,7 +10,7 @@ mod architecture;
 mod builds;
 mod commands;
 mod contract;
-mod data_folder;
+mod data_directory;
 mod deadline;
 mod entities;
 mod exchange;

@@ -8,9 +8,9 @@ use harness::project;
 /// The pages for users, by their paths below `docs`.
 fn pages() -> BTreeMap<String, String> {
     let mut pages = BTreeMap::new();
-    for folder in ["", "concepts/", "patterns/", "reference/"] {
-        for entry in fs::read_dir(project("docs").join(folder)).unwrap().map(Result::unwrap) {
-            let name = format!("{folder}{}", entry.file_name().display());
+    for directory in ["", "concepts/", "patterns/", "reference/"] {
+        for entry in fs::read_dir(project("docs").join(directory)).unwrap().map(Result::unwrap) {
+            let name = format!("{directory}{}", entry.file_name().display());
             if entry.path().extension().is_some_and(|it| it == "md") {
                 pages.insert(name, fs::read_to_string(entry.path()).unwrap());
             }

@@ -250,7 +250,8 @@ fn uses_few_resources(machine: &Machine) -> Result<(), String> {
     }
 }
 
-fn count_files(folder: &Path) -> u64 {
-    let paths = std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path());
+fn count_files(directory: &Path) -> u64 {
+    let paths =
+        std::fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
     paths.map(|path| if path.is_dir() { count_files(&path) } else { 1 }).sum()
 }

@@ -1,6 +1,6 @@
 //! A simulated disk. The node uses real files, and the disk remembers their state at the last sync.
 //!
-//! A power failure keeps or loses each change since then: each sector of a file, its length, and each name in a folder.
+//! A power failure keeps or loses each change since then: each sector of a file, its length, and each name in a directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -14,10 +14,10 @@ use crate::world::{Millis, between, now, one_in};
 
 const SECTOR_BYTES: usize = 512;
 
-/// The names in a folder, and their inodes.
+/// The names in a directory, and their inodes.
 type Names = BTreeMap<OsString, u64>;
 
-/// A file or folder. It stays open, so that it remains readable after its deletion, and no other file gets its number.
+/// A file or directory. It stays open, so that it remains readable after its deletion, and no other file gets its number.
 struct Inode {
     file: File,
     synced_bytes: Vec<u8>,
@@ -95,8 +95,8 @@ impl Disk {
         number
     }
 
-    fn current_names(&mut self, folder: &Path) -> Names {
-        let entries = fs::read_dir(folder).into_iter().flatten().map(Result::unwrap);
+    fn current_names(&mut self, directory: &Path) -> Names {
+        let entries = fs::read_dir(directory).into_iter().flatten().map(Result::unwrap);
         entries.map(|entry| (entry.file_name(), self.open(&entry.path()))).collect()
     }
 

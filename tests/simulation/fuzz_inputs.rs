@@ -18,8 +18,8 @@ fn stored_inputs_cause_no_panic() {
         ("tokens", fuzz::tokens),
     ];
     for (name, target) in targets {
-        let folder = harness::project("tests/fuzz/inputs").join(name);
-        for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
+        let directory = harness::project("tests/fuzz/inputs").join(name);
+        for file in std::fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
             println!("{}", file.display());
             target(&std::fs::read(file).unwrap());
         }

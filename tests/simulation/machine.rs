@@ -48,7 +48,7 @@ pub(crate) fn process(id: u64) -> Option<Arc<Process>> {
 impl Machine {
     /// Adds a machine to the world. Its node is one of the initial `members`, or joins the other machines.
     pub(crate) fn add(id: u64, members: Option<RangeInclusive<u64>>, backup: Option<Arc<Backup>>) {
-        let (layout, root) = (&world().layout, world().folder.join(id.to_string()));
+        let (layout, root) = (&world().layout, world().directory.join(id.to_string()));
         let mut config = Config {
             node_id: Some(id),
             data_dir: root.join("data"),

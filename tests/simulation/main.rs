@@ -77,8 +77,8 @@ fn one_seed() {
         None if env::var_os("DURAHUB_SLOW_NODE").is_some() => Scenario::SlowNode,
         None => Scenario::RandomFaults,
     };
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-    let (path, (finished, result)) = (folder.path().to_owned(), std::sync::mpsc::channel());
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let (path, (finished, result)) = (directory.path().to_owned(), std::sync::mpsc::channel());
     logs::install(env::var("DURAHUB_LOG").ok());
     seeded_random::set_seed(seed);
     let thread = std::thread::Builder::new().stack_size(64 << 20);
@@ -184,7 +184,7 @@ fn stored_seed(mistake: Mistake) -> u64 {
         Mistake::ForgetVote => 2,
         Mistake::ForgetLease => 1,
         Mistake::PurgeLogBeforeRowSync => 0,
-        Mistake::SkipFolderSync => 1,
+        Mistake::SkipDirectorySync => 1,
         Mistake::ApplyProposalTwice => 16,
         Mistake::ReadStaleRows => 3,
         Mistake::UseOwnClock => 0,

@@ -42,8 +42,8 @@ pub(crate) struct World {
     pub(crate) layout: Layout,
     /// The current number of partitions. A restore changes it.
     pub(crate) partitions: AtomicU32,
-    /// Contains the data folders of all machines.
-    pub(crate) folder: PathBuf,
+    /// Contains the data directories of all machines.
+    pub(crate) directory: PathBuf,
     pub(crate) network: Mutex<Network>,
     pub(crate) machines: Mutex<BTreeMap<u64, Arc<Machine>>>,
     random: Mutex<fastrand::Rng>,
@@ -94,7 +94,7 @@ pub(crate) fn machines() -> Vec<Arc<Machine>> {
 }
 
 /// Runs one seed. Returns its fingerprint, or its violations.
-pub(crate) fn run(scenario: Scenario, seed: u64, folder: PathBuf) -> Result<u64, Vec<String>> {
+pub(crate) fn run(scenario: Scenario, seed: u64, directory: PathBuf) -> Result<u64, Vec<String>> {
     let mut random = fastrand::Rng::with_seed(seed);
     let layout = match scenario {
         Scenario::RandomFaults => Layout::choose(&mut random),
@@ -104,7 +104,7 @@ pub(crate) fn run(scenario: Scenario, seed: u64, folder: PathBuf) -> Result<u64,
     let world = WORLD.get_or_init(|| World {
         partitions: AtomicU32::new(layout.partitions),
         layout,
-        folder,
+        directory,
         network: Mutex::default(),
         machines: Mutex::default(),
         random: Mutex::new(random),

@@ -17,8 +17,8 @@ pub(crate) const PROGRAM_LIMIT: Duration = Duration::from_secs(600);
 /// An SDK with its programs and its interpreter.
 pub(crate) struct Sdk {
     pub(crate) name: &'static str,
-    /// The folder in `tests/tools` with the pins and the programs.
-    folder: &'static str,
+    /// The directory in `tests/tools` with the pins and the programs.
+    directory: &'static str,
     programs: Programs,
     interpreter: &'static str,
     /// Arguments of the interpreter that precede a source file or a class.
@@ -39,7 +39,7 @@ impl Sdk {
     pub(crate) fn python() -> Sdk {
         Sdk {
             name: "python",
-            folder: "sdk/python",
+            directory: "sdk/python",
             programs: Programs::Script("programs.py"),
             interpreter: "python3",
             options: &[],
@@ -49,7 +49,7 @@ impl Sdk {
     pub(crate) fn javascript() -> Sdk {
         Sdk {
             name: "javascript",
-            folder: "sdk/javascript",
+            directory: "sdk/javascript",
             programs: Programs::Script("programs.mjs"),
             interpreter: "node",
             options: &[],
@@ -59,7 +59,7 @@ impl Sdk {
     pub(crate) fn java() -> Sdk {
         Sdk {
             name: "java",
-            folder: "sdk/java",
+            directory: "sdk/java",
             programs: Programs::Class("Programs"),
             interpreter: "java",
             // The optimizing compiler only slows down a short program.
@@ -70,7 +70,7 @@ impl Sdk {
     pub(crate) fn go() -> Sdk {
         Sdk {
             name: "go",
-            folder: "sdk/go",
+            directory: "sdk/go",
             programs: Programs::Executable("programs"),
             interpreter: "go",
             options: &["run", GO_FLAGS],
@@ -80,7 +80,7 @@ impl Sdk {
     pub(crate) fn dotnet() -> Sdk {
         Sdk {
             name: "dotnet",
-            folder: "sdk/dotnet",
+            directory: "sdk/dotnet",
             programs: Programs::Executable("built/Programs"),
             interpreter: "dotnet",
             options: &["run", "--disable-build-servers", "--property:NoWarn=NU1603", "--file"],
@@ -89,14 +89,14 @@ impl Sdk {
 
     /// The tools of `tests/tools/dashboard` for the same interpreter. They get their own installation with this name.
     pub(crate) fn dashboard_tools(self, name: &'static str) -> Sdk {
-        Sdk { name, folder: "dashboard", ..self }
+        Sdk { name, directory: "dashboard", ..self }
     }
 
     fn sources(&self) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").join(self.folder)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").join(self.directory)
     }
 
-    /// The folder `target/sdk/NAME`. `target` may be at another path.
+    /// The directory `target/sdk/NAME`. `target` may be at another path.
     pub(crate) fn home(&self) -> PathBuf {
         target().join("sdk").join(self.name)
     }
@@ -129,12 +129,12 @@ impl Sdk {
     }
 }
 
-/// The folder `target` of this build.
+/// The directory `target` of this build.
 fn target() -> &'static Path {
     Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("tmp is inside target")
 }
 
-/// Installs a tool of `tests/install-tools` unless the same versions are installed. Returns its folder.
+/// Installs a tool of `tests/install-tools` unless the same versions are installed. Returns its directory.
 pub(crate) fn install(tool: &'static str) -> PathBuf {
     static CHECKED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     if !CHECKED.lock().contains(tool) {

@@ -30,7 +30,7 @@ pub struct LogSource {
     pub(crate) reports: Arc<ReportCollector>,
     /// The cluster id.
     pub cluster: String,
-    /// Whether `durahub cluster new-id` has ever changed the data folder of this node.
+    /// Whether `durahub cluster new-id` has ever changed the data directory of this node.
     pub is_copy: bool,
 }
 

@@ -1,11 +1,11 @@
-//! Copies the rows of all groups out of a running cluster, and into a new data folder. The program stores the copy.
+//! Copies the rows of all groups out of a running cluster, and into a new data directory. The program stores the copy.
 //!
 //! - [`capture`]: makes all groups begin an export at the same moment, and sends their snapshots as one stream;
 //! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
 //! - [`log_source`]: supplies the committed entries and the cuts for an archive of the logs;
 //! - [`silent_nodes`]: names the node or the link that stops a backup;
 //! - [`replay`]: applies such an archive during a restore;
-//! - [`restore`]: creates a data folder from the snapshots;
+//! - [`restore`]: creates a data directory from the snapshots;
 //! - [`rearrange`]: lets the program move the rows into other groups during a restore.
 //!
 //! docs/internals/replication.md, "Backups", explains why the snapshots are consistent with each other.

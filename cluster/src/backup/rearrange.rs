@@ -137,12 +137,12 @@ mod tests {
 
     #[test]
     fn new_groups_merge_their_cold_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let storage = Storage::Folder(folder.path().into());
+        let directory = tempfile::tempdir().unwrap();
+        let storage = Storage::Directory(directory.path().into());
         let mut config = NodeConfig::new(1, storage, 1, Arc::new(|| (1, 2)));
         (config.options.cold_tables, config.options.cold_move_bytes) = (b"c", 64 << 10);
         let point = RestorePoint { backup_id: 1, partitions: 1, log_index: 1, time: 1 };
-        let restore = Restore::begin(folder.path(), &config, point).unwrap();
+        let restore = Restore::begin(directory.path(), &config, point).unwrap();
         let mut groups = NewGroups::new(&restore);
         for number in 0..10 * BATCH_ROWS {
             groups.add_row(1, format!("c{number:06}").into(), Bytes::from("value")).unwrap();

@@ -40,14 +40,14 @@ impl Replay {
         partitions: u32,
         machine: impl StateMachine,
     ) -> io::Result<Replay> {
-        let folder = restore.temporary_file().with_extension("replay");
+        let directory = restore.temporary_file().with_extension("replay");
         // An interrupted restore leaves its temporary files.
-        if folder.exists() {
-            crate::platform::remove_dir_all(&folder)?;
+        if directory.exists() {
+            crate::platform::remove_dir_all(&directory)?;
         }
-        fs::create_dir(&folder)?;
+        fs::create_dir(&directory)?;
         let options = DatabaseOptions { groups: partitions + 1, ..restore.database };
-        let engine = Arc::new(DiskEngine::create(&folder, options)?);
+        let engine = Arc::new(DiskEngine::create(&directory, options)?);
         engine.cold_tier().inspect(|cold| cold.allow_moves());
         Ok(Replay { engine, machine: Arc::new(machine), groups: Vec::new(), is_temporary: true })
     }

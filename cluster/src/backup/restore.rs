@@ -1,4 +1,4 @@
-//! Creates the data folder of a node from the snapshots of a backup. All functions block the calling thread.
+//! Creates the data directory of a node from the snapshots of a backup. All functions block the calling thread.
 //!
 //! Each initial member of the new cluster restores the same backup, so all replicas begin with the same rows. The
 //! cluster id depends on the backup. Therefore nodes with different backups refuse each other.
@@ -43,7 +43,7 @@ pub struct RestorePoint {
 /// A running restore. If the value is dropped before [`Restore::finish`], the restore deletes its files.
 pub struct Restore {
     pub(super) engine: Arc<dyn KeyValueEngine>,
-    folder: RestoredDir,
+    directory: RestoredDir,
     identity: NodeIdentity,
     pub(super) members: BTreeMap<u64, String>,
     pub(super) point: RestorePoint,
@@ -51,7 +51,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Locks the data folder `path`, which must contain no node. `config` names the members of the new cluster.
+    /// Locks the data directory `path`, which must contain no node. `config` names the members of the new cluster.
     pub fn begin(
         path: &Path,
         config: &NodeConfig,
@@ -78,7 +78,7 @@ impl Restore {
             incarnation: random() | 1,
             joined: false,
         };
-        let folder = RestoredDir::begin(path)?;
+        let directory = RestoredDir::begin(path)?;
         let database = config.database_options(point.partitions);
         let engine = DiskEngine::create(path, database).and_then(|engine| {
             if let Some(cold) = engine.cold_tier() {
@@ -88,13 +88,14 @@ impl Restore {
             }
             Ok(engine)
         });
-        let engine = engine.map_err(|cause| StartError::Folder { path: path.to_owned(), cause })?;
-        Ok(Restore { engine: Arc::new(engine), folder, identity, members, point, database })
+        let engine =
+            engine.map_err(|cause| StartError::Directory { path: path.to_owned(), cause })?;
+        Ok(Restore { engine: Arc::new(engine), directory, identity, members, point, database })
     }
 
     /// A file that the caller may use until the restore ends, for example for a download.
     pub fn temporary_file(&self) -> PathBuf {
-        self.folder.temporary_folder().join("snapshot")
+        self.directory.temporary_directory().join("snapshot")
     }
 
     /// Stores the rows of one group. The caller must load every group. A group without a snapshot begins empty.
@@ -126,7 +127,7 @@ impl Restore {
         self.engine.sync_rows()?;
         self.engine.sync()?;
         self.engine.close();
-        self.folder.finish(self.identity.clone())?;
+        self.directory.finish(self.identity.clone())?;
         Ok(self.identity.clone())
     }
 }

@@ -69,7 +69,7 @@ pub(crate) struct ReportCollector {
     metadata: Arc<MetadataClient>,
     admit: AdmissionCheck,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Commit of this build, and the newest format of the data folder that it knows.
+    /// Commit of this build, and the newest format of the data directory that it knows.
     commit: String,
     data_format: u32,
     /// The newest format that each other node knows, from its last report.
@@ -280,7 +280,7 @@ impl ReportCollector {
         Some(metadata)
     }
 
-    /// The newest format of the data folder that another node knows, by its last report since the start of this node.
+    /// The newest format of the data directory that another node knows, by its last report since the start of this node.
     pub(crate) fn reported_format(&self, node: u64) -> Option<u32> {
         self.other_formats.lock().get(&node).copied()
     }

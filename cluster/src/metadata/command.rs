@@ -43,7 +43,7 @@ pub(crate) enum MetadataCommand {
     /// hashes. This is the only cluster command in the log of a partition. The others occur only in the metadata group.
     #[prost(message, tag = "6")]
     HashPoint(HashPoint),
-    /// Records the latest start of a node. Refused if the node runs on an outdated copy of its data folder. All nodes
+    /// Records the latest start of a node. Refused if the node runs on an outdated copy of its data directory. All nodes
     /// must support this command before it is proposed, or replicas on older versions would diverge.
     #[prost(message, tag = "7")]
     RecordStart(RecordStart),
@@ -74,7 +74,7 @@ pub(crate) struct SetState {
     pub(crate) state: i32,
 }
 
-/// A node's start history, as stored in its data folder.
+/// A node's start history, as stored in its data directory.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RecordStart {
     #[prost(uint64, tag = "1")]
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_a_new_folder_and_a_removed_node_are_refused() {
+    fn a_node_with_a_new_directory_and_a_removed_node_are_refused() {
         let mut rows = TestRows::bootstrapped();
         rows.apply_accepted(MetadataCommand::RegisterNode(NodeRecord {
             address: "other-host:1".into(),
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn the_start_of_a_copied_folder_is_refused() {
+    fn the_start_of_a_copied_directory_is_refused() {
         let mut rows = TestRows::bootstrapped();
         let record = |node, boot_ids: &[u64]| {
             let history =

@@ -1,8 +1,8 @@
-//! Checks that each node id is always used with the same data folder.
+//! Checks that each node id is always used with the same data directory.
 //!
-//! A node that has lost its data folder has also lost its votes. Under its old id, it could vote twice in the same
-//! term. Therefore each data folder has a random number, its incarnation, and each node id belongs to one incarnation.
-//! A copy of a data folder has the same incarnation. [`starts`](super::starts) recognizes it.
+//! A node that has lost its data directory has also lost its votes. Under its old id, it could vote twice in the same
+//! term. Therefore each data directory has a random number, its incarnation, and each node id belongs to one incarnation.
+//! A copy of a data directory has the same incarnation. [`starts`](super::starts) recognizes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::{Mutex, RwLock};
 use super::starts::StartHistory;
 use super::{MemberState, Metadata, NodeRecord};
 
-/// Finds the incarnation (random number of the data folder) of each node id. The incarnations of registered nodes come
+/// Finds the incarnation (random number of the data directory) of each node id. The incarnations of registered nodes come
 /// from the metadata.
 #[derive(Debug)]
 pub(crate) struct IncarnationRegistry {
@@ -28,15 +28,15 @@ impl IncarnationRegistry {
         Self { metadata, first_greetings: Mutex::default() }
     }
 
-    /// Returns an error if the calling node was removed from the cluster, if it has another data folder than before, or
-    /// if its data folder is a copy.
+    /// Returns an error if the calling node was removed from the cluster, if it has another data directory than before, or
+    /// if its data directory is a copy.
     pub(crate) fn check(&self, hello: &Hello) -> Result<(), String> {
         let known = self.registered(hello.node).unwrap_or_else(|| {
             let mut first_greetings = self.first_greetings.lock();
             let incarnation = *first_greetings.entry(hello.node).or_insert(hello.incarnation);
             NodeRecord { node: hello.node, incarnation, ..NodeRecord::default() }
         });
-        if known.state() != MemberState::Removed && has_other_folder(&known, hello.incarnation) {
+        if known.state() != MemberState::Removed && has_other_directory(&known, hello.incarnation) {
             let node = known.node;
             return Err(format!(
                 "node {node} is known with another data folder: start it with the folder that it used last, and never \
@@ -78,7 +78,7 @@ pub(crate) fn check_incarnation(known: &NodeRecord, incarnation: u64) -> Result<
              start it with --join and without --node-id"
         ));
     }
-    if has_other_folder(known, incarnation) {
+    if has_other_directory(known, incarnation) {
         return Err(format!(
             "node {node} is known with another data folder: restore that folder, or remove node {node} from \
              the cluster and start this one with --join and without --node-id"
@@ -88,7 +88,7 @@ pub(crate) fn check_incarnation(known: &NodeRecord, incarnation: u64) -> Result<
 }
 
 /// Whether the node has registered itself with another incarnation.
-fn has_other_folder(known: &NodeRecord, incarnation: u64) -> bool {
+fn has_other_directory(known: &NodeRecord, incarnation: u64) -> bool {
     known.incarnation != 0 && known.incarnation != incarnation
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct NodeRecord {
     pub(crate) zone: String,
     #[prost(enumeration = "MemberState", tag = "4")]
     pub(crate) state: i32,
-    /// Incarnation (random number) of the node's data folder. 0 until the node has registered itself.
+    /// Incarnation (random number) of the node's data directory. 0 until the node has registered itself.
     #[prost(fixed64, tag = "5")]
     pub(crate) incarnation: u64,
 }

@@ -1,18 +1,18 @@
-//! Detects a node that runs on an outdated copy of its data folder.
+//! Detects a node that runs on an outdated copy of its data directory.
 //!
-//! Each start of a node gets a sequence number and a random id, called its *boot id*. The data folder stores the recent
+//! Each start of a node gets a sequence number and a random id, called its *boot id*. The data directory stores the recent
 //! starts: this is its *start history*. The cluster metadata records the latest start of each node.
 //!
-//! If the recorded start is missing from a folder's history, the node has since run on another copy of the folder. The
-//! outdated folder may lack votes and acknowledged log entries, so the cluster refuses the node.
+//! If the recorded start is missing from a directory's history, the node has since run on another copy of the directory. The
+//! outdated directory may lack votes and acknowledged log entries, so the cluster refuses the node.
 
 use durahub_proto::peer::Hello;
 use prost::Message;
 
-/// Number of recent starts whose random ids a data folder keeps.
+/// Number of recent starts whose random ids a data directory keeps.
 const BOOT_IDS_LIMIT: usize = 256;
 
-/// How often a node was started with its data folder, and the random ids of the recent starts.
+/// How often a node was started with its data directory, and the random ids of the recent starts.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StartHistory {
     /// Number of all starts. 0 if the node stores its data in memory, or if its version does not count starts.
@@ -28,7 +28,7 @@ pub(crate) struct StartHistory {
 pub(crate) struct StartRecord {
     #[prost(uint64, tag = "1")]
     pub(crate) node: u64,
-    /// Position of this start in the history of the data folder. The first start has the number 1.
+    /// Position of this start in the history of the data directory. The first start has the number 1.
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
     #[prost(fixed64, tag = "3")]
@@ -73,7 +73,7 @@ impl StartHistory {
         }
     }
 
-    /// Returns an error if the data folder lacks the start that the cluster has recorded for its node.
+    /// Returns an error if the data directory lacks the start that the cluster has recorded for its node.
     ///
     /// Replicas store the error text, so it must never change; see [`command`](super::command).
     pub(crate) fn check(&self, recorded: Option<&StartRecord>) -> Result<(), String> {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn only_folders_with_the_recorded_start_are_accepted() {
+    fn only_directories_with_the_recorded_start_are_accepted() {
         let recorded = history(&[1, 2, 3]).newest(7);
         assert_eq!(recorded, Some(StartRecord { node: 7, number: 3, boot_id: 3 }));
         let check = |boot_ids: &[u64]| history(boot_ids).check(recorded.as_ref());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_keeps_a_limited_number_of_boot_ids() {
+    fn a_directory_keeps_a_limited_number_of_boot_ids() {
         let boot_ids: Vec<u64> = (1..=300).collect();
         let long = history(&boot_ids);
         assert_eq!((long.starts, long.boot_ids.len()), (300, BOOT_IDS_LIMIT));

@@ -1,21 +1,21 @@
-//! The data folder of a node.
+//! The data directory of a node.
 //!
 //! ```text
 //! <data>/node      identity of the node and whether the database was created (JSON); `node.copy` has the same content
 //! <data>/joining   incarnation of a new node that has asked to join a cluster, until the node has a database
 //! <data>/commands  the newest command set that all nodes of the cluster have confirmed; a single node has no such file
-//! <data>/lock      locked exclusively while a process uses the folder
+//! <data>/lock      locked exclusively while a process uses the directory
 //! <data>/reserve   occupies disk space for a start and for a compaction
-//! <data>/sled/     the databases, one folder each; the file `log-ends` says how far each Raft log was synced, and
+//! <data>/sled/     the databases, one directory each; the file `log-ends` says how far each Raft log was synced, and
 //!                  `starts` contains the start history of the node
-//! <data>/cold/     the files of the cold rows, one folder per group
+//! <data>/cold/     the files of the cold rows, one directory per group
 //! <data>/log/      the Raft logs and votes of all groups
-//! <data>/snap/     snapshot files, one folder per group
+//! <data>/snap/     snapshot files, one directory per group
 //! <data>/restore/  exists only while a restore runs, or after an interrupted restore
 //! ```
 //!
-//! A node does not start if its data folder belongs to another node or cluster, or if files are missing. Such a failed
-//! start changes no content in the folder.
+//! A node does not start if its data directory belongs to another node or cluster, or if files are missing. Such a failed
+//! start changes no content in the directory.
 //!
 //! A node without its files has forgotten its votes and the work that it has acknowledged. So the node must not continue
 //! with an empty log or an empty database.
@@ -33,8 +33,8 @@ use super::identity::{
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::platform;
-use crate::store::cold::COLD_FOLDER;
-use crate::store::disk::{DATABASE_FOLDER, LOG_FOLDER};
+use crate::store::cold::COLD_DIRECTORY;
+use crate::store::disk::{DATABASE_DIRECTORY, LOG_DIRECTORY};
 use crate::store::files::{self, replace_file, sync_dir};
 use crate::store::log::log_ends::LogEnds;
 use crate::store::reserve::Reserve;
@@ -45,10 +45,10 @@ use crate::store::{is_full, segments};
 const JOINING: &str = "joining";
 /// Name of the file that stores the command set that all nodes have confirmed.
 const COMMAND_SET: &str = "commands";
-/// Name of the folder that marks an unfinished restore and contains its temporary files.
-const RESTORE_FOLDER: &str = "restore";
+/// Name of the directory that marks an unfinished restore and contains its temporary files.
+const RESTORE_DIRECTORY: &str = "restore";
 
-/// An open data folder. The folder is locked until this value is dropped.
+/// An open data directory. The directory is locked until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
@@ -57,7 +57,7 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Reads the identity of the node from its data folder, and changes nothing. Returns `None` if the folder contains
+    /// Reads the identity of the node from its data directory, and changes nothing. Returns `None` if the directory contains
     /// no identity.
     pub(crate) fn read_identity(path: &Path) -> Result<Option<NodeIdentity>, StartError> {
         Ok(read_record(path)?.map(|record| record.identity))
@@ -68,37 +68,37 @@ impl DataDir {
     /// The process may end after the cluster has added the node, and before the node has stored its identity. The cluster
     /// then recognizes the next request by its incarnation.
     pub(crate) fn incarnation_for_join(path: &Path, new: u64) -> Result<u64, StartError> {
-        let _lock = lock_folder(path)?;
+        let _lock = lock_directory(path)?;
         let stored = fs::read_to_string(path.join(JOINING)).ok().and_then(|text| text.parse().ok());
         let incarnation = stored.unwrap_or(new);
         replace_file(path, JOINING, incarnation.to_string().as_bytes())
             .and_then(|()| sync_data_dir(path))
-            .map_err(folder_error(path))?;
+            .map_err(directory_error(path))?;
         Ok(incarnation)
     }
 
-    /// Opens the data folder of the node with the identity `wanted`. If the folder is new, the identity is stored in
+    /// Opens the data directory of the node with the identity `wanted`. If the directory is new, the identity is stored in
     /// it.
     pub(crate) fn open(path: &Path, wanted: NodeIdentity) -> Result<Self, StartError> {
-        let lock = lock_folder(path)?;
+        let lock = lock_directory(path)?;
         let record = match read_record(path)? {
             Some(record) => {
                 check_identity(path, &record.identity, &wanted)?;
                 if record.has_database {
                     let groups = record.identity.partitions + 1;
-                    check_files(path, missing_file(&path.join(DATABASE_FOLDER), groups))?;
+                    check_files(path, missing_file(&path.join(DATABASE_DIRECTORY), groups))?;
                 }
                 if record.has_log_files() {
-                    check_files(path, segments::missing_file(&path.join(LOG_FOLDER)))?;
+                    check_files(path, segments::missing_file(&path.join(LOG_DIRECTORY)))?;
                 }
-                Reserve::new(path).release_for_start().map_err(folder_error(path))?;
+                Reserve::new(path).release_for_start().map_err(directory_error(path))?;
                 record
             }
-            None if path.join(RESTORE_FOLDER).exists() => {
+            None if path.join(RESTORE_DIRECTORY).exists() => {
                 return Err(StartError::UnfinishedRestore { path: path.to_owned() });
             }
             None => {
-                if path.join(DATABASE_FOLDER).exists() {
+                if path.join(DATABASE_DIRECTORY).exists() {
                     let reason = "the directory has a database but no identity".to_owned();
                     return Err(StartError::Identity { path: path.join(IDENTITY), reason });
                 }
@@ -107,11 +107,11 @@ impl DataDir {
         };
         // A killed process may have replaced the record without a sync. If a power failure brought back the older record,
         // the next start would replace the log with an empty one.
-        store_record(path, &record).map_err(folder_error(path))?;
+        store_record(path, &record).map_err(directory_error(path))?;
         Ok(Self { path: path.to_owned(), record, _lock: lock })
     }
 
-    /// False if the folder is new, or if an older version has stored the Raft log in the database.
+    /// False if the directory is new, or if an older version has stored the Raft log in the database.
     pub(crate) fn has_log_files(&self) -> bool {
         self.record.has_log_files()
     }
@@ -131,7 +131,7 @@ impl DataDir {
         })
     }
 
-    /// From now on, versions that do not know this format refuse the folder.
+    /// From now on, versions that do not know this format refuse the directory.
     pub(crate) fn set_format(&mut self, format: u32) -> io::Result<()> {
         let identity = NodeIdentity { format, ..self.identity().clone() };
         let record = Record { identity, has_database: true, ..self.record };
@@ -141,7 +141,7 @@ impl DataDir {
     }
 
     /// Reads the start history. It has its own file, so that a damaged database is not mistaken for an outdated copy of
-    /// the data folder.
+    /// the data directory.
     pub(crate) fn read_starts(&self) -> Result<StartHistory, StartError> {
         let file = self.database().join(STARTS);
         let starts = match fs::read(&file) {
@@ -172,7 +172,7 @@ impl DataDir {
         &self.record.identity
     }
 
-    /// Whether the folder has ever got a new cluster id.
+    /// Whether the directory has ever got a new cluster id.
     pub(crate) fn is_copy(&self) -> bool {
         self.record.is_copy
     }
@@ -182,7 +182,7 @@ impl DataDir {
     }
 
     pub(crate) fn database(&self) -> PathBuf {
-        self.path.join(DATABASE_FOLDER)
+        self.path.join(DATABASE_DIRECTORY)
     }
 
     /// Path of the file that records how far each Raft log was synced.
@@ -195,7 +195,7 @@ impl DataDir {
     }
 }
 
-/// A data folder that a restore fills. If the value is dropped before [`RestoredDir::finish`], the files are deleted.
+/// A data directory that a restore fills. If the value is dropped before [`RestoredDir::finish`], the files are deleted.
 pub(crate) struct RestoredDir {
     path: PathBuf,
     is_finished: bool,
@@ -203,41 +203,42 @@ pub(crate) struct RestoredDir {
 }
 
 impl RestoredDir {
-    /// Locks a folder that contains no node. Deletes the files of an interrupted restore.
+    /// Locks a directory that contains no node. Deletes the files of an interrupted restore.
     pub(crate) fn begin(path: &Path) -> Result<Self, StartError> {
-        let lock = lock_folder(path)?;
+        let lock = lock_directory(path)?;
         let contains = |name| path.join(name).exists();
-        let has_data = [DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER].into_iter().any(contains);
-        if has_node(path) || has_data && !contains(RESTORE_FOLDER) {
+        let has_data =
+            [DATABASE_DIRECTORY, COLD_DIRECTORY, LOG_DIRECTORY].into_iter().any(contains);
+        if has_node(path) || has_data && !contains(RESTORE_DIRECTORY) {
             return Err(StartError::NotEmpty { path: path.to_owned() });
         }
-        let folder = Self { path: path.to_owned(), is_finished: false, _lock: lock };
+        let directory = Self { path: path.to_owned(), is_finished: false, _lock: lock };
         let prepare = || {
-            fs::create_dir_all(folder.temporary_folder())?;
+            fs::create_dir_all(directory.temporary_directory())?;
             sync_dir(path)?;
             let _ = fs::remove_file(path.join(JOINING));
-            folder.remove(&[DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER])
+            directory.remove(&[DATABASE_DIRECTORY, COLD_DIRECTORY, LOG_DIRECTORY])
         };
-        prepare().map_err(folder_error(path))?;
-        Ok(folder)
+        prepare().map_err(directory_error(path))?;
+        Ok(directory)
     }
 
-    pub(crate) fn temporary_folder(&self) -> PathBuf {
-        self.path.join(RESTORE_FOLDER)
+    pub(crate) fn temporary_directory(&self) -> PathBuf {
+        self.path.join(RESTORE_DIRECTORY)
     }
 
     /// Stores the identity. The database and the log must be synced.
     pub(crate) fn finish(&mut self, identity: NodeIdentity) -> io::Result<()> {
         // Without this file, the first start would accept damaged rows.
-        LogEnds::default().create(&self.path.join(DATABASE_FOLDER).join(LOG_ENDS))?;
+        LogEnds::default().create(&self.path.join(DATABASE_DIRECTORY).join(LOG_ENDS))?;
         store_record(&self.path, &Record { identity, has_database: true, is_copy: false })?;
         self.is_finished = true;
-        self.remove(&[RESTORE_FOLDER])
+        self.remove(&[RESTORE_DIRECTORY])
     }
 
-    fn remove(&self, folders: &[&str]) -> io::Result<()> {
-        let folders = folders.iter().map(|name| self.path.join(name));
-        folders.filter(|folder| folder.exists()).try_for_each(platform::remove_dir_all)
+    fn remove(&self, directories: &[&str]) -> io::Result<()> {
+        let directories = directories.iter().map(|name| self.path.join(name));
+        directories.filter(|directory| directory.exists()).try_for_each(platform::remove_dir_all)
     }
 }
 
@@ -245,29 +246,34 @@ impl Drop for RestoredDir {
     fn drop(&mut self) {
         if !self.is_finished {
             // After an error, the mark of the unfinished restore remains, so no node starts with these files.
-            let _ = self.remove(&[DATABASE_FOLDER, COLD_FOLDER, LOG_FOLDER, RESTORE_FOLDER]);
+            let _ = self.remove(&[
+                DATABASE_DIRECTORY,
+                COLD_DIRECTORY,
+                LOG_DIRECTORY,
+                RESTORE_DIRECTORY,
+            ]);
         }
     }
 }
 
-/// Creates and locks a data folder. The lock ends when the returned file is dropped.
-fn lock_folder(path: &Path) -> Result<File, StartError> {
-    fs::create_dir_all(path).map_err(folder_error(path))?;
+/// Creates and locks a data directory. The lock ends when the returned file is dropped.
+fn lock_directory(path: &Path) -> Result<File, StartError> {
+    fs::create_dir_all(path).map_err(directory_error(path))?;
     let lock_path = path.join("lock");
     let lock = files::open(&lock_path, OpenOptions::new().create(true).truncate(false).write(true));
-    let lock = lock.map_err(folder_error(&lock_path))?;
+    let lock = lock.map_err(directory_error(&lock_path))?;
     platform::try_lock(&lock).map_err(|error| match error {
         TryLockError::WouldBlock => StartError::InUse { path: path.to_owned() },
-        TryLockError::Error(cause) => StartError::Folder { path: lock_path, cause },
+        TryLockError::Error(cause) => StartError::Directory { path: lock_path, cause },
     })?;
-    super::private_files::tighten(path).map_err(folder_error(path))?;
+    super::private_files::tighten(path).map_err(directory_error(path))?;
     Ok(lock)
 }
 
-fn folder_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
+fn directory_error(path: &Path) -> impl FnOnce(io::Error) -> StartError {
     move |cause| match is_full(&cause) {
         true => StartError::Full { path: path.to_owned() },
-        false => StartError::Folder { path: path.to_owned(), cause },
+        false => StartError::Directory { path: path.to_owned(), cause },
     }
 }
 
@@ -280,14 +286,17 @@ fn check_files(path: &Path, missing: io::Result<Option<PathBuf>>) -> Result<(), 
     }
 }
 
-/// Gives copied data folders of one cluster a new cluster id, so that their nodes form a separate cluster. Returns the
+/// Gives copied data directories of one cluster a new cluster id, so that their nodes form a separate cluster. Returns the
 /// new identities of the nodes.
-pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIdentity>, StartError> {
+pub fn set_cluster_id(
+    directories: &[PathBuf],
+    cluster: u128,
+) -> Result<Vec<NodeIdentity>, StartError> {
     let mut opened: Vec<DataDir> = Vec::new();
-    for path in folders {
+    for path in directories {
         let Some(identity) = DataDir::read_identity(path)? else {
             let cause = io::Error::new(io::ErrorKind::NotFound, "it contains no node");
-            return Err(StartError::Folder { path: path.clone(), cause });
+            return Err(StartError::Directory { path: path.clone(), cause });
         };
         let expected = opened.first().map_or(&identity, DataDir::identity).cluster.clone();
         opened.push(DataDir::open(path, NodeIdentity { cluster: expected, ..identity })?);
@@ -296,9 +305,9 @@ pub fn set_cluster_id(folders: &[PathBuf], cluster: u128) -> Result<Vec<NodeIden
         record.identity.cluster = format!("{cluster:032x}");
         record.is_copy = true;
         store_record(path, record)
-            .map_err(|cause| StartError::Folder { path: path.clone(), cause })?;
+            .map_err(|cause| StartError::Directory { path: path.clone(), cause })?;
     }
-    Ok(opened.iter().map(|folder| folder.identity().clone()).collect())
+    Ok(opened.iter().map(|directory| directory.identity().clone()).collect())
 }
 
 fn check_identity(
@@ -321,16 +330,20 @@ fn check_identity(
     Ok(())
 }
 
-/// Writes and syncs the record in a data folder that may be new.
-fn store_record(folder: &Path, record: &Record) -> io::Result<()> {
-    write_record(folder, record)?;
-    sync_data_dir(folder)
+/// Writes and syncs the record in a data directory that may be new.
+fn store_record(directory: &Path, record: &Record) -> io::Result<()> {
+    write_record(directory, record)?;
+    sync_data_dir(directory)
 }
 
-/// Syncs the names in a data folder, and the name of the folder itself.
-fn sync_data_dir(folder: &Path) -> io::Result<()> {
-    sync_dir(folder)?;
-    match folder.parent().filter(|parent| !parent.as_os_str().is_empty()).map_or(Ok(()), sync_dir) {
+/// Syncs the names in a data directory, and the name of the directory itself.
+fn sync_data_dir(directory: &Path) -> io::Result<()> {
+    sync_dir(directory)?;
+    match directory
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty())
+        .map_or(Ok(()), sync_dir)
+    {
         // A user may create `C:\data`, but lacks the right to write that a sync of `C:\` needs.
         Err(error) if cfg!(windows) && error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
@@ -358,7 +371,7 @@ mod tests {
         DataDir::open(path, wanted())
     }
 
-    /// Returns the names and contents of all files in a folder. Tests use them to check that a refused start changes
+    /// Returns the names and contents of all files in a directory. Tests use them to check that a refused start changes
     /// nothing.
     fn contents(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         let mut files: Vec<_> = fs::read_dir(path)
@@ -386,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_without_its_database_is_refused() {
+    fn a_directory_without_its_database_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let missing_file_of = |path: &Path| match open(path).unwrap_err() {
             StartError::Incomplete { missing, .. } => missing,
@@ -394,12 +407,12 @@ mod tests {
         };
         drop(open(dir.path()).unwrap());
         // The previous start ended before it had created the database. So this start is allowed without a database.
-        let mut folder = open(dir.path()).unwrap();
-        fs::create_dir_all(folder.database().join("1")).unwrap();
-        fs::write(folder.database().join("1/db"), "rows").unwrap();
-        fs::write(folder.database().join("current"), "1").unwrap();
-        folder.note_database(true).unwrap();
-        drop(folder);
+        let mut directory = open(dir.path()).unwrap();
+        fs::create_dir_all(directory.database().join("1")).unwrap();
+        fs::write(directory.database().join("1/db"), "rows").unwrap();
+        fs::write(directory.database().join("current"), "1").unwrap();
+        directory.note_database(true).unwrap();
+        drop(directory);
         assert_eq!(missing_file_of(dir.path()), dir.path().join("log/manifest"));
         segments::SegmentLog::create(&dir.path().join("log"), 100).unwrap();
         drop(open(dir.path()).unwrap());
@@ -419,13 +432,13 @@ mod tests {
     #[test]
     fn the_start_history_is_read_back() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = open(dir.path()).unwrap();
-        fs::create_dir(folder.database()).unwrap();
-        let mut history = folder.read_starts().unwrap();
+        let directory = open(dir.path()).unwrap();
+        fs::create_dir(directory.database()).unwrap();
+        let mut history = directory.read_starts().unwrap();
         assert_eq!(history.starts, 0);
         history.add(7);
-        folder.write_starts(&history).unwrap();
-        assert_eq!(folder.read_starts().unwrap(), history);
+        directory.write_starts(&history).unwrap();
+        assert_eq!(directory.read_starts().unwrap(), history);
     }
 
     #[test]
@@ -439,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_another_identity_is_refused_and_not_changed() {
+    fn a_directory_with_another_identity_is_refused_and_not_changed() {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path()).unwrap());
         let before = contents(dir.path());
@@ -456,27 +469,27 @@ mod tests {
     }
 
     #[test]
-    fn copied_folders_of_one_cluster_get_a_new_cluster_id() {
+    fn copied_directories_of_one_cluster_get_a_new_cluster_id() {
         let dir = tempfile::tempdir().unwrap();
-        let folders = [1, 2].map(|node| dir.path().join(node.to_string()));
-        for (folder, node) in folders.iter().zip(1..) {
-            drop(DataDir::open(folder, NodeIdentity { node, ..wanted() }).unwrap());
+        let directories = [1, 2].map(|node| dir.path().join(node.to_string()));
+        for (directory, node) in directories.iter().zip(1..) {
+            drop(DataDir::open(directory, NodeIdentity { node, ..wanted() }).unwrap());
         }
         let new = format!("{:032x}", 7);
-        let changed = set_cluster_id(&folders, 7).unwrap();
+        let changed = set_cluster_id(&directories, 7).unwrap();
         assert_eq!(changed.iter().map(|it| it.node).collect::<Vec<_>>(), [1, 2]);
-        for (folder, identity) in folders.iter().zip(changed) {
+        for (directory, identity) in directories.iter().zip(changed) {
             assert_eq!(identity.cluster, new);
-            assert_eq!(DataDir::read_identity(folder).unwrap(), Some(identity));
+            assert_eq!(DataDir::read_identity(directory).unwrap(), Some(identity));
         }
 
-        // Nothing is changed if one of the folders belongs to another cluster, is in use, or has no node.
+        // Nothing is changed if one of the directories belongs to another cluster, is in use, or has no node.
         let other = dir.path().join("3");
         let in_use = DataDir::open(&other, NodeIdentity { node: 3, ..wanted() }).unwrap();
-        let refused = |folder: &Path| {
-            let folders = [folders[0].clone(), folder.to_owned()];
-            let error = set_cluster_id(&folders, 8).unwrap_err().to_string();
-            let kept = DataDir::read_identity(&folders[0]).unwrap().unwrap();
+        let refused = |directory: &Path| {
+            let directories = [directories[0].clone(), directory.to_owned()];
+            let error = set_cluster_id(&directories, 8).unwrap_err().to_string();
+            let kept = DataDir::read_identity(&directories[0]).unwrap().unwrap();
             assert_eq!(kept.cluster, new);
             error
         };
@@ -521,11 +534,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_folder_that_cannot_be_created() {
+    fn an_error_names_the_directory_that_cannot_be_created() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("file"), "").unwrap();
         let error = open(&dir.path().join("file/data")).unwrap_err();
-        assert!(matches!(error, StartError::Folder { .. }), "{error}");
+        assert!(matches!(error, StartError::Directory { .. }), "{error}");
         assert!(error.to_string().contains("file/data"), "{error}");
     }
 }

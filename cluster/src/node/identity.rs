@@ -14,7 +14,7 @@ use crate::metadata::starts::StartHistory;
 use crate::store::files::replace_file;
 use crate::transport::PROTOCOL;
 
-/// Newest format of the data folder that this version can read. A folder gets it when all nodes of the cluster know it.
+/// Newest format of the data directory that this version can read. A directory gets it when all nodes of the cluster know it.
 ///
 /// Formats 5 to 7, 9 and 10 add no files. But an older version would misread their rows and their log, and must refuse them.
 pub const FORMAT: u32 = 10;
@@ -29,7 +29,7 @@ pub(crate) const COLD_FORMAT: u32 = 8;
 /// be rolled back.
 pub(super) const SHARDS_FORMAT: u32 = 4;
 
-/// First format in which the Raft log has its own files. An older folder gets it at the next start.
+/// First format in which the Raft log has its own files. An older directory gets it at the next start.
 pub(super) const LOG_FILES_FORMAT: u32 = 3;
 
 /// Name of the file that stores the identity of the node.
@@ -41,7 +41,7 @@ const CHECKSUM: &str = "checksum";
 /// Identity of a node. It is fixed at the first start of the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeIdentity {
-    /// Format version of the data folder.
+    /// Format version of the data directory.
     pub format: u32,
     /// Id of the cluster: 32 hexadecimal digits.
     pub cluster: String,
@@ -49,8 +49,8 @@ pub struct NodeIdentity {
     pub node: u64,
     /// Number of partitions of the cluster, without the metadata group.
     pub partitions: u32,
-    /// Random number that identifies the data folder. If a node returns under the same id with another number, it has
-    /// lost its data. The number is 0 in folders of old versions, which did not have this field.
+    /// Random number that identifies the data directory. If a node returns under the same id with another number, it has
+    /// lost its data. The number is 0 in directories of old versions, which did not have this field.
     #[serde(default, with = "hex")]
     pub incarnation: u64,
     /// True if the node has joined a running cluster. Such a node never bootstraps a cluster.
@@ -58,18 +58,18 @@ pub struct NodeIdentity {
     pub joined: bool,
 }
 
-/// Content of the file `node` in the data folder.
+/// Content of the file `node` in the data directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(flatten)]
     pub(super) identity: NodeIdentity,
-    /// True if the database was created. A new data folder has no database yet, so the value is false for a short time.
+    /// True if the database was created. A new data directory has no database yet, so the value is false for a short time.
     ///
     /// Old versions did not write this field. They always created the database immediately, so a missing field means
     /// true.
     #[serde(default = "default_has_database")]
     pub(super) has_database: bool,
-    /// True if the folder has got a new cluster id. An older version drops this field.
+    /// True if the directory has got a new cluster id. An older version drops this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_copy: bool,
 }
@@ -122,28 +122,28 @@ impl NodeIdentity {
     }
 }
 
-/// Whether a data folder belongs to a node already.
+/// Whether a data directory belongs to a node already.
 pub fn has_node(path: &Path) -> bool {
     path.join(IDENTITY).exists() || path.join(COPY).exists()
 }
 
-/// Reads the record of a data folder. Returns `None` if the folder has none.
-pub(super) fn read_record(folder: &Path) -> Result<Option<Record>, StartError> {
-    let read = read_file(folder, IDENTITY);
+/// Reads the record of a data directory. Returns `None` if the directory has none.
+pub(super) fn read_record(directory: &Path) -> Result<Option<Record>, StartError> {
+    let read = read_file(directory, IDENTITY);
     match read {
         Ok(None) | Err(StartError::Identity { .. }) => {
-            read_file(folder, COPY).ok().flatten().map_or(read, |copy| Ok(Some(copy)))
+            read_file(directory, COPY).ok().flatten().map_or(read, |copy| Ok(Some(copy)))
         }
         _ => read,
     }
 }
 
-fn read_file(folder: &Path, name: &str) -> Result<Option<Record>, StartError> {
-    let path = folder.join(name);
+fn read_file(directory: &Path, name: &str) -> Result<Option<Record>, StartError> {
+    let path = directory.join(name);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(cause) => return Err(StartError::Folder { path, cause }),
+        Err(cause) => return Err(StartError::Directory { path, cause }),
     };
     let broken = |reason: String| StartError::Identity { path: path.clone(), reason };
     let mut fields: Map<String, Value> =
@@ -154,7 +154,7 @@ fn read_file(folder: &Path, name: &str) -> Result<Option<Record>, StartError> {
     // The format number is read first, because a newer format may have other fields.
     let format = fields.get("format").and_then(Value::as_u64).unwrap_or(0);
     if format > FORMAT.into() {
-        let (path, found) = (folder.to_owned(), format.try_into().unwrap_or(u32::MAX));
+        let (path, found) = (directory.to_owned(), format.try_into().unwrap_or(u32::MAX));
         return Err(StartError::NewerFormat { path, found, known: FORMAT });
     }
     let record: Record =
@@ -166,8 +166,8 @@ fn read_file(folder: &Path, name: &str) -> Result<Option<Record>, StartError> {
 }
 
 /// Writes the record and its copy, unless they have this content. The copy comes first, because an outdated copy could
-/// claim that the folder has no database.
-pub(super) fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
+/// claim that the directory has no database.
+pub(super) fn write_record(directory: &Path, record: &Record) -> io::Result<()> {
     #[derive(Serialize)]
     struct WithChecksum<'a> {
         #[serde(flatten)]
@@ -176,9 +176,10 @@ pub(super) fn write_record(folder: &Path, record: &Record) -> io::Result<()> {
     }
     let checksum = checksum(&serde_json::from_value(serde_json::to_value(record)?)?);
     let text = serde_json::to_string_pretty(&WithChecksum { record, checksum })? + "\n";
-    let differs = |name: &&str| !fs::read(folder.join(name)).is_ok_and(|it| it == text.as_bytes());
+    let differs =
+        |name: &&str| !fs::read(directory.join(name)).is_ok_and(|it| it == text.as_bytes());
     let mut outdated = [COPY, IDENTITY].into_iter().filter(differs);
-    outdated.try_for_each(|name| replace_file(folder, name, text.as_bytes()))
+    outdated.try_for_each(|name| replace_file(directory, name, text.as_bytes()))
 }
 
 /// The checksum does not depend on the order of the fields, or on their meaning.

@@ -4,11 +4,11 @@
 //! - A node that starts alone is a cluster with one member.
 //! - In a new cluster with several nodes, every node gets the same list of members. Each node computes the same cluster
 //!   id from this list.
-//! - A node with a new data folder first asks the other members whether its id was used before. If so, the node does
-//!   not start: it may have lost its old data folder, and with it the votes that it has given.
+//! - A node with a new data directory first asks the other members whether its id was used before. If so, the node does
+//!   not start: it may have lost its old data directory, and with it the votes that it has given.
 //! - A node that joins a running cluster gets its node id and the cluster id from a member. The controller gives the
 //!   new node replicas and votes later.
-//! - A node that starts again has its ids in its data folder. The list of members may contain new addresses, so that the
+//! - A node that starts again has its ids in its data directory. The list of members may contain new addresses, so that the
 //!   nodes find each other after all of them have moved.
 
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// process with the same settings answers there. The limit is short, because every restart makes this request.
 const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Determines the identity of a starting node. `known` is the identity in the data folder, if there is one.
+/// Determines the identity of a starting node. `known` is the identity in the data directory, if there is one.
 pub(crate) async fn determine_identity(
     config: &NodeConfig,
     known: Option<NodeIdentity>,
@@ -50,7 +50,7 @@ pub(crate) async fn determine_identity(
     let incarnation = random() | 1;
     if !config.options.join.is_empty() {
         let incarnation = match &config.storage {
-            Storage::Folder(path) => DataDir::incarnation_for_join(path, incarnation)?,
+            Storage::Directory(path) => DataDir::incarnation_for_join(path, incarnation)?,
             Storage::Memory => incarnation,
         };
         return join(config, incarnation).await;
@@ -71,7 +71,7 @@ pub(crate) async fn determine_identity(
     })
 }
 
-/// Asks the other configured members whether this node id was used before with another data folder. Members that do not
+/// Asks the other configured members whether this node id was used before with another data directory. Members that do not
 /// answer are ignored, because they may also be starting for the first time.
 async fn check_with_members(
     config: &NodeConfig,
@@ -115,14 +115,14 @@ async fn check_with_members(
 /// - The list of initial members may differ from the list with which the cluster was created, because nodes can move.
 ///   But the nodes in it must not belong to another cluster.
 ///
-/// `stored` is the metadata in the data folder. It is empty if the cluster was not bootstrapped yet, or if an older
-/// version wrote the folder.
+/// `stored` is the metadata in the data directory. It is empty if the cluster was not bootstrapped yet, or if an older
+/// version wrote the directory.
 pub(crate) async fn check_addresses(
     config: &NodeConfig,
     identity: &NodeIdentity,
     stored: &Metadata,
 ) -> Result<(), StartError> {
-    let Storage::Folder(path) = &config.storage else { return Ok(()) };
+    let Storage::Directory(path) = &config.storage else { return Ok(()) };
     let Options { initial_members: listed, peer_address, transport, .. } = &config.options;
     let is_unchanged = listed.len() <= 1 || cluster_id_text(listed) == identity.cluster;
     let is_stored = |(node, address): &(&u64, &String)| {

@@ -1,22 +1,22 @@
-//! One running node of the cluster, with its data folder, its database and its replicas of Raft groups.
+//! One running node of the cluster, with its data directory, its database and its replicas of Raft groups.
 //!
-//! At the start, the node opens the data folder, then the database, and then all groups in parallel. So the first
+//! At the start, the node opens the data directory, then the database, and then all groups in parallel. So the first
 //! writes of the groups share disk syncs. If the cluster has only one node, this node leads all groups and has applied
 //! all commands when [`Node::start`] returns.
 //!
 //! At the stop, the node first stops the groups and writes all queued data. Then it closes the database and unlocks the
-//! data folder.
+//! data directory.
 //!
-//! - [`startup`]: opens the data folder, the database and the groups;
-//! - [`data_dir`], [`identity`]: the data folder, and the identity of the node in it;
-//! - [`formats`]: raises the format of the data folder;
+//! - [`startup`]: opens the data directory, the database and the groups;
+//! - [`data_dir`], [`identity`]: the data directory, and the identity of the node in it;
+//! - [`formats`]: raises the format of the data directory;
 //! - [`join`]: determines the node id and the cluster id;
 //! - [`registration`]: registers the node in the cluster metadata;
 //! - [`removal`]: notices that the cluster has removed the node;
 //! - [`peer_requests`]: answers the calls of other nodes;
 //! - [`admin_requests`]: answers the requests of operators;
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
-//! - [`store_tasks`]: background tasks for the database and the data folder;
+//! - [`store_tasks`]: background tasks for the database and the data directory;
 //! - [`compaction_requests`]: compacts everything when an operator asks for it;
 //! - [`late_damage`]: finds damaged cold rows, and has their replica replaced.
 
@@ -100,7 +100,7 @@ pub struct Node<M = ()> {
     groups: Vec<Partition<M>>,
     engine: Arc<dyn KeyValueEngine>,
     flusher: Arc<Flusher>,
-    /// The locked data folder. `None` if the node stores its data in memory, or if the node has stopped.
+    /// The locked data directory. `None` if the node stores its data in memory, or if the node has stopped.
     data_dir: Arc<Mutex<Option<DataDir>>>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     is_stopped: Arc<AtomicBool>,
@@ -171,7 +171,7 @@ impl Node {
             history.add(session);
         }
 
-        // This node must refuse copied data folders of other nodes from the beginning. So it uses the stored metadata
+        // This node must refuse copied data directories of other nodes from the beginning. So it uses the stored metadata
         // until its replica of the metadata group runs.
         let cached_metadata = Arc::new(RwLock::new(Arc::new(stored_metadata)));
         let incarnations = Arc::new(IncarnationRegistry::new(Arc::clone(&cached_metadata)));

@@ -1,6 +1,6 @@
-//! Closes an existing data folder to the other users of the machine.
+//! Closes an existing data directory to the other users of the machine.
 //!
-//! For example, an older release or a `cp -r` has left the files readable for all. The folder itself can be a home directory or the
+//! For example, an older release or a `cp -r` has left the files readable for all. The directory itself can be a home directory or the
 //! root of a shared volume, so a start changes only what belongs to the node.
 
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::{fs, io};
 use super::identity::has_node;
 use crate::platform;
 
-/// All that a node creates in its data folder.
+/// All that a node creates in its data directory.
 const OWN_ENTRIES: [&str; 11] = [
     "node",
     "node.copy",
@@ -26,11 +26,11 @@ const OWN_ENTRIES: [&str; 11] = [
 /// The root of a volume has this entry.
 const OF_FILE_SYSTEM: &str = "lost+found";
 
-pub(super) fn tighten(folder: &Path) -> io::Result<()> {
+pub(super) fn tighten(directory: &Path) -> io::Result<()> {
     // In a directory without a node, such as /var, `log` belongs to another program.
-    let own_entries = if has_node(folder) { &OWN_ENTRIES[..] } else { &["lock"] };
+    let own_entries = if has_node(directory) { &OWN_ENTRIES[..] } else { &["lock"] };
     let mut is_shared = false;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         match entry.file_name().to_str() {
             Some(name) if own_entries.contains(&name) => tighten_tree(&entry.path())?,
@@ -39,12 +39,12 @@ pub(super) fn tighten(folder: &Path) -> io::Result<()> {
         }
     }
     if !is_shared {
-        make_private(folder);
+        make_private(directory);
     }
     Ok(())
 }
 
-/// A folder that is closed already protects all its files. A link in it can lead to the files of another program.
+/// A directory that is closed already protects all its files. A link in it can lead to the files of another program.
 fn tighten_tree(path: &Path) -> io::Result<()> {
     if make_private(path) && path.is_dir() {
         for entry in fs::read_dir(path)? {

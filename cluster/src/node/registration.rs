@@ -49,18 +49,19 @@ impl Registration {
             return;
         }
         // First the leaders must confirm that this node has lost no log entries. Otherwise a start on an outdated copy
-        // of the data folder could be recorded, and the cluster would then refuse the up-to-date folder.
+        // of the data directory could be recorded, and the cluster would then refuse the up-to-date directory.
         while !self.groups.iter().all(Partition::is_log_confirmed) {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         while !self.can_all_nodes_record_starts().await {
             tokio::time::sleep(CHECK_PAUSE).await;
         }
-        // The data folder must contain the start before the cluster records it. Otherwise a node that is killed in
+        // The data directory must contain the start before the cluster records it. Otherwise a node that is killed in
         // between could not start again.
         let (data_dir, history) = (Arc::clone(&self.data_dir), self.history.clone());
-        let write = move || data_dir.lock().as_ref().map(|folder| folder.write_starts(&history));
-        // A stopped node has no data folder.
+        let write =
+            move || data_dir.lock().as_ref().map(|directory| directory.write_starts(&history));
+        // A stopped node has no data directory.
         let Ok(Some(written)) = spawn_blocking(write).await else { return };
         if let Err(error) = written {
             tracing::warn!(%error, "could not write this start to the data directory, so the cluster does not record it");

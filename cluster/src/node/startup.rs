@@ -1,4 +1,4 @@
-//! Steps at the start of a node: open the data folder, the database, and the replicas of all Raft groups.
+//! Steps at the start of a node: open the data directory, the database, and the replicas of all Raft groups.
 
 use std::io;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use crate::store::sled::STARTS;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, is_damaged, is_full, keys};
 
-/// Determines the identity of the node, and then opens or creates its data folder. If the node stores its data in
-/// memory, there is no data folder.
+/// Determines the identity of the node, and then opens or creates its data directory. If the node stores its data in
+/// memory, there is no data directory.
 pub(crate) async fn open_data_dir(
     config: &NodeConfig,
 ) -> Result<(NodeIdentity, Option<DataDir>), StartError> {
-    let Storage::Folder(path) = config.storage.clone() else {
+    let Storage::Directory(path) = config.storage.clone() else {
         return Ok((determine_identity(config, None).await?, None));
     };
     let identity = determine_identity(config, DataDir::read_identity(&path)?).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn open_data_dir(
     Ok((data_dir.identity().clone(), Some(data_dir)))
 }
 
-/// Opens the database in the data folder. If there is no data folder, creates a database in memory. Also starts the
+/// Opens the database in the data directory. If there is no data directory, creates a database in memory. Also starts the
 /// flusher, which writes the Raft log.
 pub(crate) async fn open_store(
     config: &NodeConfig,
@@ -81,7 +81,7 @@ pub(crate) fn read_stored_metadata(engine: &Arc<dyn KeyValueEngine>) -> Metadata
     StateRows::new(Arc::clone(engine), group, FaultHook::new(|_| ())).read(Metadata::read)
 }
 
-/// Reads the start history of the node, without the current start. `stored` is the metadata in the same folder.
+/// Reads the start history of the node, without the current start. `stored` is the metadata in the same directory.
 pub(crate) fn read_starts(
     data_dir: &DataDir,
     stored: &Metadata,
@@ -93,7 +93,7 @@ pub(crate) fn read_starts(
     if is_intact || !is_alone {
         return history;
     }
-    // No other node can have run the metadata group. So the file is damaged, and the folder is no outdated copy.
+    // No other node can have run the metadata group. So the file is damaged, and the directory is no outdated copy.
     tracing::warn!(
         path = %data_dir.database().join(STARTS).display(),
         "the file with the starts of this node is missing or damaged, so the node writes it again"
@@ -102,7 +102,7 @@ pub(crate) fn read_starts(
 }
 
 /// Opens the handles of the metadata group and of all partitions, and starts the replicas of this node. Each replica
-/// first checks its stored data. `data_dir` is the data folder, if there is one.
+/// first checks its stored data. `data_dir` is the data directory, if there is one.
 pub(crate) async fn open_groups(
     context: ReplicaContext,
     partitions: u32,
@@ -155,7 +155,7 @@ pub(crate) async fn open_groups(
         };
         create.await.map_err(|cause: io::Error| match is_full(&cause) {
             true => StartError::Full { path: data_dir.path().to_owned() },
-            false => StartError::Folder { path: path.clone(), cause },
+            false => StartError::Directory { path: path.clone(), cause },
         })?;
     }
     Ok(groups.into())
@@ -192,7 +192,7 @@ mod tests {
         log.push((keys::record(1, 9999), None));
 
         let config =
-            NodeConfig::new(1, Storage::Folder(dir.path().to_owned()), 1, Arc::new(|| (1, 2)));
+            NodeConfig::new(1, Storage::Directory(dir.path().to_owned()), 1, Arc::new(|| (1, 2)));
         for _ in 0..2 {
             let (_, mut data_dir) = open_data_dir(&config).await.unwrap();
             let (engine, flusher) = open_store(&config, 1, data_dir.as_mut()).await.unwrap();

@@ -1,4 +1,4 @@
-//! Background tasks for the database and the data folder of a node.
+//! Background tasks for the database and the data directory of a node.
 
 use std::io;
 use std::sync::Arc;
@@ -193,7 +193,7 @@ impl StoreTasks {
     }
 }
 
-/// Writes each change of the command set that all nodes have confirmed to the data folder, if the node has one.
+/// Writes each change of the command set that all nodes have confirmed to the data directory, if the node has one.
 pub(crate) async fn store_command_set(
     mut confirmed: watch::Receiver<u32>,
     data_dir: Arc<Mutex<Option<DataDir>>>,

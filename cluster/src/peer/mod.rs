@@ -1,7 +1,7 @@
 //! Interfaces between the nodes of a cluster, independent of the network protocol.
 //!
 //! A [`Transport`] sends calls to other nodes. A [`PeerService`] answers the calls of other nodes, and each node
-//! implements it. The folder `transport/` connects the two with gRPC. A transport does not interpret the content of a
+//! implements it. The directory `transport/` connects the two with gRPC. A transport does not interpret the content of a
 //! call.
 
 pub mod address_book;
@@ -133,7 +133,7 @@ impl PeerError {
 }
 
 /// Checks the `Hello` message of another node, which is the first message of a connection. Returns an error if that
-/// node was removed from the cluster, or if it uses another data folder than before.
+/// node was removed from the cluster, or if it uses another data directory than before.
 pub type GreetingCheck = Arc<dyn Fn(&Hello) -> Result<(), String> + Send + Sync>;
 
 /// Function that the node calls when the cluster rejects the node, for example because an operator has removed it. The

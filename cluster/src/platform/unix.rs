@@ -38,7 +38,7 @@ pub(crate) fn allocate(file: &File, mut from: u64, to: u64) -> io::Result<bool> 
     }
 }
 
-/// Opens a file or a folder, so that it can be synced.
+/// Opens a file or a directory, so that it can be synced.
 ///
 /// # Errors
 /// If the path does not exist, or the user lacks the right.
@@ -46,7 +46,7 @@ pub fn open_for_sync(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
-/// Takes all rights to a file or a folder away from the group and from others. Returns whether they had any.
+/// Takes all rights to a file or a directory away from the group and from others. Returns whether they had any.
 pub(crate) fn make_private(path: &Path) -> io::Result<bool> {
     let mode = fs::metadata(path)?.mode();
     let was_open = mode & 0o077 != 0;

@@ -1,7 +1,7 @@
 //! File operations on Windows.
 //!
 //! While a virus scanner or an indexer reads a file, Windows may refuse to change, replace or delete this file, and to
-//! rename its folder. A refused operation has no effect, so it can be repeated. A failed write or sync is never repeated.
+//! rename its directory. A refused operation has no effect, so it can be repeated. A failed write or sync is never repeated.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -77,17 +77,17 @@ pub(crate) fn allocate(file: &File, _from: u64, to: u64) -> io::Result<bool> {
     Ok(fs2::FileExt::allocated_size(file)? >= to)
 }
 
-/// Opens a file or a folder, so that it can be synced.
+/// Opens a file or a directory, so that it can be synced.
 ///
 /// # Errors
 /// If the path does not exist, or the user may not write to it.
 pub fn open_for_sync(path: &Path) -> io::Result<File> {
-    // A folder opens only with this flag.
+    // A directory opens only with this flag.
     let open = || File::options().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     when_released(path, open)
 }
 
-/// A file has the access rights of its folder, which the operator chooses.
+/// A file has the access rights of its directory, which the operator chooses.
 pub(crate) fn make_private(_: &Path) -> io::Result<bool> {
     Ok(false)
 }
@@ -185,8 +185,8 @@ mod tests {
 
     #[test]
     fn changes_wait_for_a_scanner() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, new) = (folder.path().join("file"), folder.path().join("new"));
+        let directory = tempfile::tempdir().unwrap();
+        let (path, new) = (directory.path().join("file"), directory.path().join("new"));
         fs::write(&new, "new").unwrap();
         close_soon(scan(&path));
         rename(&new, &path).unwrap();
@@ -196,14 +196,14 @@ mod tests {
         close_soon(scan(&path));
         remove_file(&path).unwrap();
         close_soon(scan(&path));
-        remove_dir_all(&folder).unwrap();
-        assert!(!folder.path().exists());
+        remove_dir_all(&directory).unwrap();
+        assert!(!directory.path().exists());
     }
 
     #[test]
     fn a_file_that_stays_open_is_named_with_the_remedy() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("manifest");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("manifest");
         let _open = scan(&path);
         let result = wait_for_release(&path, NAME_IN_USE, USUAL_WAIT, || fs::remove_file(&path));
         let text = result.unwrap_err().to_string();

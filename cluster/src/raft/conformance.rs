@@ -50,8 +50,8 @@ async fn build(on_disk: bool) -> io::Result<(tempfile::TempDir, LogStorage, Repl
     // The log keeps only 200 bytes of entries in memory, so that most reads of these tests use stored records.
     let log = LogStorage::open(1, Arc::clone(&engine), Arc::clone(&flusher), 200)?;
     let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault.clone()));
-    let folder = on_disk.then(|| dir.path().join("snap"));
-    let snapshots = Arc::new(SnapshotStore::new([7; 16], GroupId(1), folder, engine, flusher));
+    let directory = on_disk.then(|| dir.path().join("snap"));
+    let snapshots = Arc::new(SnapshotStore::new([7; 16], GroupId(1), directory, engine, flusher));
     snapshots.set_running();
     let state = ReplicatedState::open(
         GroupId(1),

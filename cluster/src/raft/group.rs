@@ -71,7 +71,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) machine: Arc<dyn AnyMachine>,
     pub(crate) engine: Arc<dyn KeyValueEngine>,
     pub(crate) flusher: Arc<Flusher>,
-    /// Folder for the snapshots of all groups. `None` keeps snapshots in memory.
+    /// Directory for the snapshots of all groups. `None` keeps snapshots in memory.
     pub(crate) snapshots: Option<PathBuf>,
     pub(crate) snapshot_admission: Arc<SnapshotAdmission>,
     pub(crate) entry_admission: Arc<EntryAdmission>,
@@ -96,9 +96,9 @@ pub(crate) struct ReplicaContext {
 }
 
 impl ReplicaContext {
-    /// Folder for the snapshots of one group.
+    /// Directory for the snapshots of one group.
     pub(crate) fn snapshots_of(&self, group: GroupId) -> Option<PathBuf> {
-        self.snapshots.as_ref().map(|folder| folder.join(group.to_string()))
+        self.snapshots.as_ref().map(|directory| directory.join(group.to_string()))
     }
 }
 
@@ -152,9 +152,9 @@ impl Group {
         let is_volatile = engine.is_volatile();
         let log = LogStorage::open(id.0, engine.clone(), Arc::clone(&flusher), context.tail_limit)?
             .keep_applied_entries(Arc::clone(&rows), Arc::clone(&context.expelled));
-        let folder = context.snapshots_of(id);
+        let directory = context.snapshots_of(id);
         let snapshots =
-            SnapshotStore::new(context.cluster, id, folder, engine, Arc::clone(&flusher));
+            SnapshotStore::new(context.cluster, id, directory, engine, Arc::clone(&flusher));
         let shared = SharedGroupState {
             node_log: Arc::clone(&context.node_log),
             applied_entries: AppliedEntries::new(context.snapshot_every),

@@ -79,7 +79,7 @@ impl LogStorage {
 
     /// Refuses to truncate the log after `last` if that would delete applied entries. Only a leader that lacks
     /// committed entries asks for this. Such a leader can be elected if a voter has lost its data or runs on an
-    /// outdated copy of its data folder.
+    /// outdated copy of its data directory.
     fn check_truncation(&self, last: Option<&LogId>) -> io::Result<()> {
         let Some(AppliedEntries { rows, expelled }) = &self.applied else { return Ok(()) };
         let Some(applied) = rows.applied()? else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Detects a follower that has lost acknowledged log entries, because it runs on an outdated copy of its data folder.
+//! Detects a follower that has lost acknowledged log entries, because it runs on an outdated copy of its data directory.
 //!
 //! In a heartbeat, `prev_log_id` is the last entry that the follower has acknowledged. If the follower's log ends
 //! before that entry, the node must stop: committed entries may now be on too few nodes.

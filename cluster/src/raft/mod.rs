@@ -1,4 +1,4 @@
-//! Raft groups. This is the only folder that uses openraft.
+//! Raft groups. This is the only directory that uses openraft.
 //!
 //! - [`group`]: one running Raft group. The rest of the crate uses openraft only through this module;
 //! - [`leadership`]: whether this node leads a group, and in which term;

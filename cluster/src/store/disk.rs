@@ -12,10 +12,10 @@ use super::space::DiskSpace;
 use super::state::erase::erase_range;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys, with_remedy};
 
-/// Name of the folder that contains the database.
-pub(crate) const DATABASE_FOLDER: &str = "sled";
-/// Name of the folder that contains the Raft logs.
-pub(crate) const LOG_FOLDER: &str = "log";
+/// Name of the directory that contains the database.
+pub(crate) const DATABASE_DIRECTORY: &str = "sled";
+/// Name of the directory that contains the Raft logs.
+pub(crate) const LOG_DIRECTORY: &str = "log";
 
 /// The copy of an old log syncs after this number of keys, to limit its memory.
 const KEYS_PER_SYNC: usize = 1024;
@@ -36,18 +36,18 @@ impl DatabaseOptions {
     }
 }
 
-/// A [`KeyValueEngine`] that stores its data in the data folder of a node.
+/// A [`KeyValueEngine`] that stores its data in the data directory of a node.
 pub(crate) struct DiskEngine {
     log: SegmentLog,
     database: Box<dyn KeyValueEngine>,
 }
 
 impl DiskEngine {
-    /// Creates the log files of a data folder. Older versions stored the Raft logs in the database, so this function
+    /// Creates the log files of a data directory. Older versions stored the Raft logs in the database, so this function
     /// copies those logs. The database keeps them until [`DiskEngine::delete_old_log`], so a start can repeat the copy.
-    pub(crate) fn create(folder: &Path, options: DatabaseOptions) -> io::Result<Self> {
-        let database = open_database(folder, options)?;
-        let log = SegmentLog::create(&folder.join(LOG_FOLDER), segment_bytes())?;
+    pub(crate) fn create(directory: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let database = open_database(directory, options)?;
+        let log = SegmentLog::create(&directory.join(LOG_DIRECTORY), segment_bytes())?;
         let mut copied = 0;
         database.scan(KeySpace::Log, &[], keys::LOG_END, &mut |key, value| {
             log.write(vec![(key.to_vec(), Some(value.to_vec()))])?;
@@ -67,10 +67,10 @@ impl DiskEngine {
         Ok(Self { log, database })
     }
 
-    /// Opens a data folder that has log files.
-    pub(crate) fn open(folder: &Path, options: DatabaseOptions) -> io::Result<Self> {
-        let log = SegmentLog::open(&folder.join(LOG_FOLDER))?;
-        Ok(Self { log, database: open_database(folder, options)? })
+    /// Opens a data directory that has log files.
+    pub(crate) fn open(directory: &Path, options: DatabaseOptions) -> io::Result<Self> {
+        let log = SegmentLog::open(&directory.join(LOG_DIRECTORY))?;
+        Ok(Self { log, database: open_database(directory, options)? })
     }
 
     /// Deletes the Raft logs that an older version has left in the database.
@@ -81,18 +81,21 @@ impl DiskEngine {
 
     /// Opens the engine of a test, which has three groups.
     #[cfg(test)]
-    pub(crate) fn for_test(folder: &Path) -> Self {
-        let open = if folder.join(LOG_FOLDER).exists() { Self::open } else { Self::create };
-        open(folder, DatabaseOptions::for_test(3)).unwrap()
+    pub(crate) fn for_test(directory: &Path) -> Self {
+        let open = if directory.join(LOG_DIRECTORY).exists() { Self::open } else { Self::create };
+        open(directory, DatabaseOptions::for_test(3)).unwrap()
     }
 }
 
-fn open_database(folder: &Path, options: DatabaseOptions) -> io::Result<Box<dyn KeyValueEngine>> {
+fn open_database(
+    directory: &Path,
+    options: DatabaseOptions,
+) -> io::Result<Box<dyn KeyValueEngine>> {
     #[cfg(feature = "testing")]
     if crate::testing::simulated_host().is_some() {
-        return Ok(Box::new(super::journal::JournalEngine::open(folder, options)?));
+        return Ok(Box::new(super::journal::JournalEngine::open(directory, options)?));
     }
-    super::sled::open(folder, options)
+    super::sled::open(directory, options)
 }
 
 fn segment_bytes() -> usize {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::{host, platform};
 
-/// Syncs a folder, so that created and renamed files in it survive a crash.
+/// Syncs a directory, so that created and renamed files in it survive a crash.
 pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     host::sync_all(&platform::open_for_sync(path)?)
 }
@@ -22,17 +22,17 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Writes and syncs a file. After a crash, the file has its old or its new content.
-pub(crate) fn replace_file(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let temporary = folder.join(name).with_extension("tmp");
+pub(crate) fn replace_file(directory: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let temporary = directory.join(name).with_extension("tmp");
     let mut file = create(&temporary)?;
     file.write_all(content)?;
     host::sync_all(&file)?;
-    platform::rename(&temporary, folder.join(name))?;
+    platform::rename(&temporary, directory.join(name))?;
     #[cfg(feature = "testing")]
-    if crate::testing::Mistake::SkipFolderSync.is_on() {
+    if crate::testing::Mistake::SkipDirectorySync.is_on() {
         return Ok(());
     }
-    sync_dir(folder)
+    sync_dir(directory)
 }
 
 /// Whether a file exists and is not empty.

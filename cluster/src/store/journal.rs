@@ -3,7 +3,7 @@
 //! The journal gives the same promises as sled: a batch is atomic, a sync makes all batches durable, and a crash loses
 //! only the newest batches. The rows are in memory, and a file contains all batches in order.
 //!
-//! The cold rows are the real ones. Instead of a compaction, a sync moves them: one batch deletes the rows, and names a new folder
+//! The cold rows are the real ones. Instead of a compaction, a sync moves them: one batch deletes the rows, and names a new directory
 //! with their manifest.
 
 use std::fs::{self, File};
@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use parking_lot::Mutex;
 
-use super::cold::{COLD_FOLDER, ColdGroup, ColdTier};
-use super::disk::{DATABASE_FOLDER, DatabaseOptions};
+use super::cold::{COLD_DIRECTORY, ColdGroup, ColdTier};
+use super::disk::{DATABASE_DIRECTORY, DatabaseOptions};
 use super::files::sync_dir;
 use super::memory::MemoryEngine;
-use super::sled::folders::ROWS;
+use super::sled::directories::ROWS;
 use super::space::Urgency;
 use super::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch, keys};
 use crate::host;
@@ -51,20 +51,20 @@ pub(crate) struct JournalEngine {
     rows: MemoryEngine,
     file: File,
     buffer: Mutex<Vec<u8>>,
-    folder: PathBuf,
+    directory: PathBuf,
     cold: Option<ColdTier>,
 }
 
 impl JournalEngine {
     pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
-        let path = data.join(DATABASE_FOLDER);
+        let path = data.join(DATABASE_DIRECTORY);
         // One file has the rows of all groups, like a shared database.
-        let folder = path.join("1");
-        fs::create_dir_all(&folder)?;
-        let file = File::options().create(true).append(true).open(folder.join(ROWS))?;
+        let directory = path.join("1");
+        fs::create_dir_all(&directory)?;
+        let file = File::options().create(true).append(true).open(directory.join(ROWS))?;
         let (rows, buffer) = (MemoryEngine::default(), Mutex::default());
-        let mut journal = Self { rows, file, buffer, folder: folder.clone(), cold: None };
-        let stored = fs::read(folder.join(ROWS))?;
+        let mut journal = Self { rows, file, buffer, directory: directory.clone(), cold: None };
+        let stored = fs::read(directory.join(ROWS))?;
         let mut rest = &stored[..];
         while let Some((Record { group, changes }, after)) = read_record(rest) {
             let batch = changes.into_iter().map(|change| (change.key, change.value)).collect();
@@ -72,25 +72,25 @@ impl JournalEngine {
             rest = after;
         }
         // Windows cannot shorten a file that is open only for appends.
-        let writable = File::options().write(true).open(folder.join(ROWS))?;
+        let writable = File::options().write(true).open(directory.join(ROWS))?;
         writable.set_len((stored.len() - rest.len()) as u64)?;
         // A start refuses an empty database file.
         journal.write(KeySpace::State(0), WriteBatch::new())?;
         journal.sync()?;
-        sync_dir(&folder)?;
+        sync_dir(&directory)?;
         sync_dir(&path)?;
         if !options.cold.tables.is_empty() {
-            let current = |group| Ok(journal.manifest_folder(group, journal.moves(group)?));
+            let current = |group| Ok(journal.manifest_directory(group, journal.moves(group)?));
             let databases: Vec<PathBuf> =
                 (1..options.groups).map(current).collect::<io::Result<_>>()?;
             for database in &databases {
                 fs::create_dir_all(database)?;
                 sync_dir(database)?;
             }
-            sync_dir(&folder)?;
-            let folder = data.join(COLD_FOLDER);
+            sync_dir(&directory)?;
+            let directory = data.join(COLD_DIRECTORY);
             journal.cold =
-                Some(ColdTier::open(&folder, databases, options.cold, options.cache_bytes)?);
+                Some(ColdTier::open(&directory, databases, options.cold, options.cache_bytes)?);
         }
         Ok(journal)
     }
@@ -99,8 +99,8 @@ impl JournalEngine {
         Ok(self.rows.get(KeySpace::State(group), MOVES)?.map_or(0, |mut bytes| bytes.get_u32()))
     }
 
-    fn manifest_folder(&self, group: u32, moves: u32) -> PathBuf {
-        self.folder.join(format!("group-{group}.{moves}"))
+    fn manifest_directory(&self, group: u32, moves: u32) -> PathBuf {
+        self.directory.join(format!("group-{group}.{moves}"))
     }
 
     fn hot_rows(
@@ -131,15 +131,15 @@ impl JournalEngine {
                 batch.push((key, None));
             }
         }
-        let folder = self.manifest_folder(group, moves);
-        fs::create_dir_all(&folder)?;
-        sync_dir(&self.folder)?;
-        moving.store(&folder)?;
+        let directory = self.manifest_directory(group, moves);
+        fs::create_dir_all(&directory)?;
+        sync_dir(&self.directory)?;
+        moving.store(&directory)?;
         moving.keep_files();
         self.append(space, batch)?;
-        moving.publish(folder);
+        moving.publish(directory);
         self.sync_file()?;
-        fs::remove_dir_all(self.manifest_folder(group, moves - 1))
+        fs::remove_dir_all(self.manifest_directory(group, moves - 1))
     }
 
     fn sync_file(&self) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Storage of a node. `sled/` is the only folder that uses sled.
+//! Storage of a node. `sled/` is the only directory that uses sled.
 //!
 //! Each node has one [`KeyValueEngine`], an ordered key-value store on disk or in memory. One key space contains the
 //! Raft logs of all groups. Each group also has a key space for its state rows. The engine on [`disk`] stores the logs

@@ -16,7 +16,7 @@ const MIB: u64 = 1 << 20;
 /// The start of a node with few rows needs less than this.
 const MIN_BYTES: u64 = 16 * MIB;
 
-/// Free and total bytes of the file system that contains the data folder.
+/// Free and total bytes of the file system that contains the data directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Disk {
     pub(crate) free: u64,
@@ -40,9 +40,9 @@ impl Disk {
     }
 }
 
-/// The reserve of one data folder.
+/// The reserve of one data directory.
 pub(crate) struct Reserve {
-    folder: PathBuf,
+    directory: PathBuf,
     /// Held while the size of the file changes.
     resizing: Mutex<()>,
     /// The size at which [`Reserve::resize`] has last aimed.
@@ -54,9 +54,9 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    pub(crate) fn new(folder: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             resizing: Default::default(),
             wanted: Default::default(),
             kept: Default::default(),
@@ -65,7 +65,7 @@ impl Reserve {
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {
-        platform::disk_space(&self.folder).map(|(free, total)| Disk { free, total })
+        platform::disk_space(&self.directory).map(|(free, total)| Disk { free, total })
     }
 
     /// Disk space of the file. A copy of the file may have its length without its space.
@@ -169,11 +169,11 @@ impl Reserve {
     /// Creates a file on the same disk that disappears when it is closed.
     pub(crate) fn scratch_file(&self) -> io::Result<File> {
         let _only_user = self.resizing.lock();
-        platform::create_temporary(&self.folder.join("scratch"))
+        platform::create_temporary(&self.directory.join("scratch"))
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.join(NAME)
+        self.directory.join(NAME)
     }
 }
 

@@ -128,7 +128,7 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
         false
     }
 
-    /// Allows a compaction to replace the shared database. Older versions cannot open the folder afterwards.
+    /// Allows a compaction to replace the shared database. Older versions cannot open the directory afterwards.
     fn allow_split(&self) {}
 
     /// Returns the reason why the engine cannot compact all rows now, and the remedy.

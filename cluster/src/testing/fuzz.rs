@@ -73,10 +73,10 @@ fn frame(part: &[u8]) -> Option<Frame> {
     Some(Frame { call: 1, body: Some(Body::Request(request)) })
 }
 
-/// Opens a Raft log with arbitrary records, and a segment file with changed bytes. `folder` must be empty.
-pub fn log_records(input: &[u8], folder: &Path) {
+/// Opens a Raft log with arbitrary records, and a segment file with changed bytes. `directory` must be empty.
+pub fn log_records(input: &[u8], directory: &Path) {
     match input.split_first() {
-        Some((0, rest)) => damage_segment(rest, folder).expect("the folder is writable"),
+        Some((0, rest)) => damage_segment(rest, directory).expect("the folder is writable"),
         _ => drop(open_log(input)),
     }
 }
@@ -100,22 +100,22 @@ fn open_log(input: &[u8]) -> io::Result<()> {
 }
 
 /// Writes frames and changes bytes of their file. The log must then refuse the file, or contain the first frames.
-fn damage_segment(input: &[u8], folder: &Path) -> io::Result<()> {
+fn damage_segment(input: &[u8], directory: &Path) -> io::Result<()> {
     let mut parts = parts(input);
     let changes = parts.next().unwrap_or_default();
     let values: Vec<_> = parts.take(12).collect();
-    let log = SegmentLog::create(folder, 4096)?;
+    let log = SegmentLog::create(directory, 4096)?;
     for (key, value) in (0_u8..).zip(&values) {
         log.write(vec![(vec![key], Some(value.to_vec()))])?;
         log.sync()?;
     }
-    let path = folder.join("0000000001.segment");
+    let path = directory.join("0000000001.segment");
     let mut bytes = fs::read(&path)?;
     for [high, low, byte] in changes.as_chunks().0 {
         bytes[usize::from(u16::from_be_bytes([*high, *low])) % 4096] = *byte;
     }
     fs::write(&path, bytes)?;
-    let Ok(log) = SegmentLog::open(folder) else { return Ok(()) };
+    let Ok(log) = SegmentLog::open(directory) else { return Ok(()) };
     let mut written = (0_u8..).zip(values);
     log.scan(&[], keys::LOG_END, &mut |key, value| {
         assert_eq!(Some((key[0], value)), written.next(), "the log returns other data");

@@ -22,7 +22,7 @@ pub trait SimulatedHost: Send + Sync {
     /// Waits as long as one disk operation takes.
     fn wait_for_disk(&self) -> BoxFuture<'static, ()>;
 
-    /// Makes the content of a file durable, or the names in a folder.
+    /// Makes the content of a file durable, or the names in a directory.
     fn sync(&self, file: &File) -> io::Result<()>;
 
     /// The time since the start of the process, on its own clock.

@@ -12,7 +12,7 @@ use futures::TryStreamExt as _;
 use tempfile::TempDir;
 
 use crate::support::tcp_cluster::TcpCluster;
-use crate::support::{Counters, config, folder, number, propose, start};
+use crate::support::{Counters, config, directory, number, propose, start};
 use crate::wait::{until, within};
 
 const P1: GroupId = GroupId(1);
@@ -27,14 +27,14 @@ async fn restore(mut backup: BackupStream) -> (Node<Counters>, TempDir) {
     let (dir, header) = (tempfile::tempdir().unwrap(), backup.header);
     let (partitions, log_index, time) = (header.partitions, header.log_index, header.time);
     let point = RestorePoint { backup_id: 1, partitions, log_index, time };
-    let settings = config(folder(dir.path()), partitions);
+    let settings = config(directory(dir.path()), partitions);
     let restore = Restore::begin(&dir.path().join("data"), &settings, point).unwrap();
     for group in 0..=partitions {
         let snapshot = snapshots.remove(&group).map(|bytes| SnapshotBody::Memory(bytes.into()));
         restore.load_group(group, snapshot.as_ref()).unwrap();
     }
     restore.finish().unwrap();
-    (start(folder(dir.path()), partitions).await.0, dir)
+    (start(directory(dir.path()), partitions).await.0, dir)
 }
 
 async fn sequence(node: &Node<Counters>, group: GroupId) -> u64 {
@@ -120,7 +120,7 @@ async fn remaining_replica_supplies_the_commands_that_it_has_not_applied() {
 async fn interrupted_restore_prevents_the_start_and_can_be_repeated() {
     let dir = tempfile::tempdir().unwrap();
     let [path, killed] = ["data", "killed"].map(|name| dir.path().join(name));
-    let settings = || config(Storage::Folder(killed.clone()), 1);
+    let settings = || config(Storage::Directory(killed.clone()), 1);
     let point = RestorePoint { backup_id: 1, partitions: 1, log_index: 9, time: 5 };
     let restore = Restore::begin(&path, &settings(), point).unwrap();
     restore.load_group(0, None).unwrap();
@@ -137,7 +137,7 @@ async fn interrupted_restore_prevents_the_start_and_can_be_repeated() {
     restore.finish().unwrap();
     let refused = Restore::begin(&killed, &settings(), point).err();
     assert!(matches!(refused, Some(StartError::NotEmpty { .. })), "{refused:?}");
-    let (node, _) = start(Storage::Folder(killed), 1).await;
+    let (node, _) = start(Storage::Directory(killed), 1).await;
     assert_eq!(propose(node.group(P1), "add n 1").await, "1");
     node.stop().await;
 }

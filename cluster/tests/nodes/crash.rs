@@ -1,6 +1,6 @@
 //! Kills a node at different moments and checks that no command is lost or applied twice.
 //!
-//! The test starts its own binary again as a node process with a data folder. In this process, clients increment
+//! The test starts its own binary again as a node process with a data directory. In this process, clients increment
 //! counters, one command at a time, and print each reply. After the kill, the test compares each counter with the last
 //! reply to its client:
 //! - The counter is equal to the reply, or higher by one if a command was in progress. This is correct.
@@ -23,10 +23,10 @@ const CLIENTS: u32 = 12;
 const ROUNDS: u32 = 8;
 const COMMANDS: u64 = 1300;
 const PURGED: u64 = 1100;
-const FOLDER: &str = "DURAHUB_CRASH_TEST_FOLDER";
+const DIRECTORY: &str = "DURAHUB_CRASH_TEST_FOLDER";
 
-async fn start(folder: &Path) -> Node<Counters> {
-    let mut config = config(Storage::Folder(folder.to_owned()), PARTITIONS);
+async fn start(directory: &Path) -> Node<Counters> {
+    let mut config = config(Storage::Directory(directory.to_owned()), PARTITIONS);
     // With these small limits, snapshots and purges of the log run often. So some of the kills interrupt them.
     config.options.snapshot_every = 200;
     config.options.keep_entries = 20;
@@ -41,10 +41,10 @@ fn group_of(client: u32) -> GroupId {
 #[test]
 #[ignore = "a process that other tests start and kill"]
 fn node_process() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let Some(directory) = std::env::var_os(DIRECTORY) else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let node = Arc::new(start(Path::new(&folder)).await);
+        let node = Arc::new(start(Path::new(&directory)).await);
         let clients = (0..CLIENTS).map(|client| {
             let node = Arc::clone(&node);
             tokio::spawn(async move {
@@ -62,12 +62,12 @@ fn node_process() {
     });
 }
 
-/// Starts this test binary again as a new process. The process runs only the ignored test `test`, with the data folder
-/// `folder`.
-fn spawn(test: &str, folder: &Path) -> Child {
+/// Starts this test binary again as a new process. The process runs only the ignored test `test`, with the data directory
+/// `directory`.
+fn spawn(test: &str, directory: &Path) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", &format!("crash::{test}"), "--ignored", "--nocapture"])
-        .env(FOLDER, folder)
+        .env(DIRECTORY, directory)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -77,10 +77,10 @@ fn spawn(test: &str, folder: &Path) -> Child {
 #[test]
 #[ignore = "a process that other tests start and kill"]
 fn node_process_with_purge() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let Some(directory) = std::env::var_os(DIRECTORY) else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let node = start(Path::new(&folder)).await;
+        let node = start(Path::new(&directory)).await;
         let group = node.group(GroupId(1));
         // All commands change the same row. The node keeps the changed row in memory and writes it to its database
         // after 1,024 commands. Then more commands change the row again, and the log of these commands is purged too.
@@ -123,11 +123,11 @@ fn parse_reply(line: String) -> Option<(u32, u64)> {
 #[test]
 fn killed_node_applies_each_command_once() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("data");
+    let directory = dir.path().join("data");
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let mut answered: BTreeMap<u32, u64> = BTreeMap::new();
     for round in 0..ROUNDS {
-        let mut process = spawn("node_process", &folder);
+        let mut process = spawn("node_process", &directory);
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let (sender, replies) = mpsc::channel();
         std::thread::spawn(move || {
@@ -145,7 +145,7 @@ fn killed_node_applies_each_command_once() {
             *last = value;
         }
         runtime.block_on(async {
-            let node = start(&folder).await;
+            let node = start(&directory).await;
             for client in 0..CLIENTS {
                 let found = number(node.group(group_of(client)), &format!("c{client}")).await;
                 let last = answered.get(&client).copied().unwrap_or(0);

@@ -14,8 +14,8 @@ use futures::future::join_all;
 
 const PARTITIONS: u32 = 3;
 
-async fn start(folder: &Path) -> Result<Node<Counters>, StartError> {
-    let mut config = config(Storage::Folder(folder.to_owned()), PARTITIONS);
+async fn start(directory: &Path) -> Result<Node<Counters>, StartError> {
+    let mut config = config(Storage::Directory(directory.to_owned()), PARTITIONS);
     // With these small limits, the node also purges its logs. Then the next start needs all stored rows.
     config.options.snapshot_every = 10;
     config.options.keep_entries = 2;
@@ -41,8 +41,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn database(folder: &Path) -> PathBuf {
-    folder.join("sled/shard-1.1/db")
+fn database(directory: &Path) -> PathBuf {
+    directory.join("sled/shard-1.1/db")
 }
 
 /// Creates, changes and deletes small and large rows.
@@ -66,29 +66,29 @@ async fn change_rows(node: &Node<Counters>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn flipped_bit_is_found_or_does_no_harm() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = |name: &str| dir.path().join(name);
-    let node = start(&folder("data")).await.unwrap();
+    let directory = |name: &str| dir.path().join(name);
+    let node = start(&directory("data")).await.unwrap();
     change_rows(&node).await;
     let expected = all_rows(&node);
     // After a kill, the newest rows are only in the log. After a normal stop, they are also in the database.
     let is_copied = async || {
-        copy(&folder("data"), &folder("killed"));
+        copy(&directory("data"), &directory("killed"));
         let content = |name: &str| {
             ["sled/shard-1.1/db", "log/0000000001.segment"]
-                .map(|file| fs::read(folder(name).join(file)).unwrap())
+                .map(|file| fs::read(directory(name).join(file)).unwrap())
         };
         content("data") == content("killed")
     };
     until("the node writes nothing while its folder is copied", is_copied).await;
     node.stop().await;
-    copy(&folder("data"), &folder("stopped"));
+    copy(&directory("data"), &directory("stopped"));
     for name in ["killed", "stopped"] {
-        let undamaged = fs::read(database(&folder(name))).unwrap();
+        let undamaged = fs::read(database(&directory(name))).unwrap();
         let mut found = 0;
         for part in 0..40 {
-            let damaged = folder("damaged");
+            let damaged = directory("damaged");
             let _ = fs::remove_dir_all(&damaged);
-            copy(&folder(name), &damaged);
+            copy(&directory(name), &damaged);
             let mut bytes = undamaged.clone();
             // The first start is the control: its file is not damaged.
             if part > 0 {
@@ -122,19 +122,21 @@ async fn damaged_replicas_are_fetched_again() {
     })
     .await;
     let groups = [1, 2].map(GroupId);
-    let Storage::Folder(folder) = cluster.storage(3) else { panic!("the nodes have no folders") };
+    let Storage::Directory(directory) = cluster.storage(3) else {
+        panic!("the nodes have no folders")
+    };
     let mut lengths = Vec::new();
     for count in [100, 400] {
         for group in groups.into_iter().cycle().take(2 * count) {
             propose(cluster.group(1, group), "add n 1").await;
         }
-        lengths.push(fs::metadata(database(&folder)).unwrap().len());
+        lengths.push(fs::metadata(database(&directory)).unwrap().len());
     }
     // The file keeps at most the first 100 commands, and the log has lost the following ones.
     let is_purged = async || cluster.group(3, groups[0]).progress().purged_index > Some(200);
     until("node 3 has purged its log", is_purged).await;
     cluster.stop_node(3).await;
-    let file = OpenOptions::new().write(true).open(database(&folder)).unwrap();
+    let file = OpenOptions::new().write(true).open(database(&directory)).unwrap();
     file.set_len(lengths[0]).unwrap();
     cluster.start_node(3).await;
     let is_damaged = |group: &GroupId| !cluster.group(3, *group).has_replica();

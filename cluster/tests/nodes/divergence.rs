@@ -1,5 +1,5 @@
 //! Tests of the quarantine: the cluster finds a replica whose rows differ from the other replicas, and stops this
-//! replica. If the node of this replica stops, it does not start again with the same data folder.
+//! replica. If the node of this replica stops, it does not start again with the same data directory.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Tests of the membership: nodes join and leave a cluster without loss of data. The cluster refuses removed nodes, and
-//! nodes that have lost their data folder.
+//! nodes that have lost their data directory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,7 +54,7 @@ async fn three_nodes_become_five_and_three_again_under_load() {
         assert_eq!(number(cluster.group(id, P1), "n").await, acknowledged);
         assert_eq!(rows(cluster.group(id, P1))["large"].len(), 200_000);
     }
-    // The cluster refuses a removed node, even if the node still has its old data folder.
+    // The cluster refuses a removed node, even if the node still has its old data directory.
     cluster.start_node(1).await;
     let first = cluster.wait_for_expelled().await;
     assert!(first.starts_with("1: node 1 was removed from the cluster"), "{first}");
@@ -64,7 +64,7 @@ async fn three_nodes_become_five_and_three_again_under_load() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn interrupted_join_continues_at_the_next_start() {
     let mut cluster = TcpCluster::start(true, |_| {}).await;
-    let Storage::Folder(path) = cluster.storage(4) else { panic!("on disk") };
+    let Storage::Directory(path) = cluster.storage(4) else { panic!("on disk") };
     let member = cluster.addresses()[&1].clone();
     let join = |config: &mut NodeConfig| {
         config.options.initial_members.clear();
@@ -73,7 +73,7 @@ async fn interrupted_join_continues_at_the_next_start() {
     // The cluster adds the node, but the node cannot store its identity.
     std::fs::create_dir_all(path.join("node.tmp")).unwrap();
     let error = cluster.try_start_node(4, join).await.unwrap_err();
-    assert!(matches!(error, StartError::Folder { .. }), "{error}");
+    assert!(matches!(error, StartError::Directory { .. }), "{error}");
     std::fs::remove_dir(path.join("node.tmp")).unwrap();
     cluster.try_start_node(4, join).await.unwrap();
     assert!(!path.join("joining").exists());
@@ -81,14 +81,14 @@ async fn interrupted_join_continues_at_the_next_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn node_with_an_emptied_folder_is_refused() {
+async fn node_with_an_emptied_directory_is_refused() {
     let mut cluster = TcpCluster::start(true, |_| {}).await;
     propose(cluster.group(1, P1), "add n 1").await;
     let addresses = cluster.addresses();
     cluster.stop_node(2).await;
-    let Storage::Folder(path) = cluster.storage(2) else { panic!("on disk") };
+    let Storage::Directory(path) = cluster.storage(2) else { panic!("on disk") };
     std::fs::remove_dir_all(&path).unwrap();
-    // A node with a new data folder asks the members in its settings whether its id was used before. So the settings
+    // A node with a new data directory asks the members in its settings whether its id was used before. So the settings
     // must contain the real addresses of the members.
     let error = cluster
         .try_start_node(2, |config| {

@@ -65,7 +65,7 @@ async fn nodes_without_a_replica_can_propose_and_read() {
     assert_eq!(propose(cluster.group(other, P1), "add n 1").await, (before + 1).to_string());
     restart(&mut cluster, leader).await;
     cluster.wait_until_balanced().await;
-    // The data folder of a node contains the list of its replicas. So a restarted node has the same replicas as before.
+    // The data directory of a node contains the list of its replicas. So a restarted node has the same replicas as before.
     for id in 1..=5 {
         let held = [P1, GroupId(2)].map(|group| cluster.group(id, group).has_replica());
         cluster.stop_node(id).await;

@@ -85,7 +85,7 @@ impl<const RELEASE: u32> Member<RELEASE> {
 }
 
 struct Machines {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     addresses: BTreeMap<u64, (String, AddressBook)>,
 }
 
@@ -93,12 +93,12 @@ impl Machines {
     /// Three nodes of release 1, which have stored the row `old`.
     async fn with_old_cluster() -> (Machines, [Member<1>; 3]) {
         let mut machines =
-            Machines { folder: tempfile::tempdir().unwrap(), addresses: BTreeMap::new() };
+            Machines { directory: tempfile::tempdir().unwrap(), addresses: BTreeMap::new() };
         let members = [machines.start(1).await, machines.start(2).await, machines.start(3).await];
         members[0].store("old").await;
         for (id, member) in (1..).zip(&members) {
             member.wait_for("old").await;
-            let file = machines.folder.path().join(format!("{id}/commands"));
+            let file = machines.directory.path().join(format!("{id}/commands"));
             until("the command set is stored", async || {
                 member.node.reachability()().await;
                 file.exists()
@@ -121,7 +121,7 @@ impl Machines {
                 );
             }
         }
-        let mut config = config(Storage::Folder(self.folder.path().join(id.to_string())), 1);
+        let mut config = config(Storage::Directory(self.directory.path().join(id.to_string())), 1);
         config.node_id = id;
         config.options.initial_members =
             (1..=3).map(|id| (id, format!("node-{id}.invalid:1"))).collect();
@@ -186,9 +186,9 @@ async fn stopped_cluster_skips_a_release_and_refuses_a_member_that_returns_with_
 /// With one thread, no background task runs between the start and the check.
 #[tokio::test]
 async fn single_node_uses_its_own_commands_as_soon_as_it_has_started() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let mut config = config(Storage::Folder(folder.path().to_owned()), 1);
+        let mut config = config(Storage::Directory(directory.path().to_owned()), 1);
         config.options.transport = Arc::new(GrpcTransport::new(Arc::new(Unencrypted)));
         let node = Node::start(config, Arc::new(Release::<3>)).await.unwrap();
         assert!(node.group(GroupId(1)).all_nodes_know(3));

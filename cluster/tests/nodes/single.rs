@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{config, folder, number, propose, rows, stamps, start, wait_until_purged};
+use crate::support::{config, directory, number, propose, rows, stamps, start, wait_until_purged};
 use crate::wait::until;
 use bytes::Bytes;
 use durahub_cluster::{Error, GroupId, Leadership, Node, NodeConfig, StartError, Storage};
@@ -34,7 +34,7 @@ async fn restart_keeps_state_and_identity() {
     let dir = tempfile::tempdir().unwrap();
     let mut identity = None;
     for round in 1..=4 {
-        let (node, _) = start(folder(dir.path()), 3).await;
+        let (node, _) = start(directory(dir.path()), 3).await;
         assert_eq!(identity.get_or_insert_with(|| node.identity().clone()), node.identity());
         for id in 0..=3 {
             let group = node.group(GroupId(id));
@@ -50,7 +50,7 @@ async fn restart_keeps_state_and_identity() {
 async fn all_groups_continue_after_each_restart() {
     let dir = tempfile::tempdir().unwrap();
     for round in 1..=6 {
-        let (node, _) = start(folder(dir.path()), 8).await;
+        let (node, _) = start(directory(dir.path()), 8).await;
         let sums = join_all((0..=8).map(|id| propose(node.group(GroupId(id)), "add n 1"))).await;
         assert_eq!(sums, vec![round.to_string(); 9]);
         node.stop().await;
@@ -60,7 +60,7 @@ async fn all_groups_continue_after_each_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposals_share_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = start(folder(dir.path()), 1).await;
+    let (node, _) = start(directory(dir.path()), 1).await;
     let group = node.group(P1);
     let before = group.progress().last_index.unwrap();
     let replies = join_all((0..2000).map(|_| propose(group, "add n 1"))).await;
@@ -96,7 +96,7 @@ async fn scans_see_earlier_commands_of_their_batch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_rows_and_commands_survive() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = start(folder(dir.path()), 1).await;
+    let (node, _) = start(directory(dir.path()), 1).await;
     propose(node.group(P1), "put big 3000000").await;
     propose(node.group(P1), "put gone 500000").await;
     propose(node.group(P1), "del gone").await;
@@ -111,7 +111,7 @@ async fn large_rows_and_commands_survive() {
     let blobs = shards.filter_map(|shard| shard.unwrap().path().join("blobs").read_dir().ok());
     assert_eq!(blobs.map(Iterator::count).collect::<Vec<_>>(), [0, 0], "sled wrote blob files");
 
-    let (node, _) = start(folder(dir.path()), 1).await;
+    let (node, _) = start(directory(dir.path()), 1).await;
     let found = rows(node.group(P1));
     assert_eq!(found["big"].len(), 3_000_000);
     assert_eq!(found.len(), 2);
@@ -128,7 +128,7 @@ async fn time_never_runs_backwards_and_stamps_differ() {
         clock.store(now, Ordering::Relaxed);
         let config = NodeConfig {
             cache_bytes: 16 << 20,
-            ..NodeConfig::new(1, folder(dir.path()), 1, Arc::clone(&stamp))
+            ..NodeConfig::new(1, directory(dir.path()), 1, Arc::clone(&stamp))
         };
         let node =
             Node::start(config, Arc::new(crate::support::Counters::default())).await.unwrap();
@@ -149,7 +149,7 @@ async fn time_never_runs_backwards_and_stamps_differ() {
 async fn compaction_purges_the_log_and_restart_still_works() {
     let dir = tempfile::tempdir().unwrap();
     let configure = || {
-        let mut config = config(folder(dir.path()), 1);
+        let mut config = config(directory(dir.path()), 1);
         config.options.snapshot_every = 300;
         config.options.keep_entries = 50;
         config
@@ -176,7 +176,7 @@ async fn proposal_that_is_refused_at_stop_is_never_committed() {
     let dir = tempfile::tempdir().unwrap();
     let mut denied = BTreeSet::new();
     for round in 0..20 {
-        let (node, _) = start(folder(dir.path()), 1).await;
+        let (node, _) = start(directory(dir.path()), 1).await;
         let group = node.group(P1).clone();
         // Each client proposes until the stop, however long the stop takes to begin.
         let clients = join_all((0..50).map(|client| {
@@ -198,7 +198,7 @@ async fn proposal_that_is_refused_at_stop_is_never_committed() {
         };
         denied.extend(tokio::join!(clients, stop).0);
     }
-    let (node, _) = start(folder(dir.path()), 1).await;
+    let (node, _) = start(directory(dir.path()), 1).await;
     let stored: BTreeSet<String> = rows(node.group(P1)).into_keys().collect();
     let both: Vec<_> = stored.intersection(&denied).collect();
     assert!(both.is_empty(), "refused but committed: {both:?}");
@@ -206,13 +206,13 @@ async fn proposal_that_is_refused_at_stop_is_never_committed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_in_use_or_with_another_partition_count_is_refused() {
+async fn directory_in_use_or_with_another_partition_count_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = start(folder(dir.path()), 2).await;
+    let (node, _) = start(directory(dir.path()), 2).await;
     let path = dir.path();
     let attempt = |partitions| async move {
         let machine = Arc::new(crate::support::Counters::default());
-        Node::start(config(folder(path), partitions), machine).await.err().unwrap()
+        Node::start(config(directory(path), partitions), machine).await.err().unwrap()
     };
     assert!(matches!(attempt(2).await, StartError::InUse { .. }));
     node.stop().await;
@@ -224,7 +224,7 @@ async fn folder_in_use_or_with_another_partition_count_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_files_stay_small_with_few_large_entries() {
     let dir = tempfile::tempdir().unwrap();
-    let (node, _) = start(folder(dir.path()), 2).await;
+    let (node, _) = start(directory(dir.path()), 2).await;
     propose(node.group(GroupId(2)), "add idle 7").await;
     let large = format!("add n 1 {}", "p".repeat(1 << 20));
     for _ in 0..80 {
@@ -237,7 +237,7 @@ async fn log_files_stay_small_with_few_large_entries() {
     };
     until("the log has at most three segments", is_small).await;
     node.stop().await;
-    let (node, _) = start(folder(dir.path()), 2).await;
+    let (node, _) = start(directory(dir.path()), 2).await;
     assert_eq!(
         (number(node.group(P1), "n").await, number(node.group(GroupId(2)), "idle").await),
         (80, 7)

@@ -52,7 +52,7 @@ impl Cluster {
         let storage = self
             .dir
             .as_ref()
-            .map_or(Storage::Memory, |dir| Storage::Folder(dir.path().join(id.to_string())));
+            .map_or(Storage::Memory, |dir| Storage::Directory(dir.path().join(id.to_string())));
         let mut config = config(storage, 2);
         config.node_id = id;
         config.options.initial_members = (1..=3).map(|id| (id, format!("node-{id}"))).collect();
@@ -175,8 +175,8 @@ async fn stopped_follower_catches_up(on_disk: bool) {
         // No node keeps a snapshot file. The sender creates none, and the receiver deletes its file after the
         // install.
         for id in 1..=3 {
-            let folder = dir.path().join(id.to_string()).join("snap/1");
-            let files = std::fs::read_dir(folder).map_or(0, Iterator::count);
+            let directory = dir.path().join(id.to_string()).join("snap/1");
+            let files = std::fs::read_dir(directory).map_or(0, Iterator::count);
             assert_eq!(files, 0, "node {id} keeps snapshot files");
         }
         // The rows of the snapshot must survive a restart.
@@ -198,15 +198,15 @@ async fn stopped_follower_catches_up_by_snapshot_on_disk() {
     stopped_follower_catches_up(true).await;
 }
 
-/// The data folder of a node is replaced by an older copy while the other nodes run.
+/// The data directory of a node is replaced by an older copy while the other nodes run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn node_that_has_lost_acknowledged_entries_is_expelled() {
     let mut cluster = Cluster::start(true).await;
     let (leader, follower) = cluster.wait_until_balanced().await;
     cluster.nodes.remove(&follower).unwrap().stop().await;
-    let folder = cluster.dir.as_ref().unwrap().path().join(follower.to_string());
-    let older = folder.with_extension("older");
-    let copied = std::process::Command::new("cp").arg("-r").args([&folder, &older]).status();
+    let directory = cluster.dir.as_ref().unwrap().path().join(follower.to_string());
+    let older = directory.with_extension("older");
+    let copied = std::process::Command::new("cp").arg("-r").args([&directory, &older]).status();
     assert!(copied.unwrap().success());
 
     cluster.start_node(follower).await;
@@ -221,8 +221,8 @@ async fn node_that_has_lost_acknowledged_entries_is_expelled() {
         propose(cluster.nodes[&leader].group(group), "add n 1").await;
     }
     assert_eq!(*cluster.expelled.lock(), [""; 0], "a restarted node was expelled");
-    std::fs::remove_dir_all(&folder).unwrap();
-    std::fs::rename(&older, &folder).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    std::fs::rename(&older, &directory).unwrap();
     cluster.start_node(follower).await;
     let reason = async || cluster.expelled.lock().first().cloned();
     let reason = until("the node is expelled", reason).await;

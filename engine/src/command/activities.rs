@@ -56,9 +56,9 @@ pub struct TaskId {
     pub number: u64,
 }
 
-/// Begins the next attempts of retried activities now. Skips those that are not in a pause.
+/// Begins the next attempts of retried activities now. Skips those that are not in a backoff.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct EndPauses {
+pub struct EndBackoffs {
     /// Number of the task hub.
     #[prost(uint32, tag = "1")]
     pub hub: u32,

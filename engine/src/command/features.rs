@@ -68,7 +68,7 @@ features! {
     /// An earlier run keeps the id of its start.
     StartIdsOfRuns = 12;
     /// A rule can say that its handler undoes, and a termination can start no handler.
-    Undoing = 12;
+    Compensations = 12;
     /// A cancel waits for all descendants that it reaches, and a report counts those whose steps it lacks.
     AllDescendants = 12;
     /// The fields `CompleteTurn::keeps_activities` and `CreateHub::settings`. A record lists the activities that were dropped.
@@ -77,7 +77,7 @@ features! {
     EventOrder = 13;
     /// A limit can let the server retry an activity. A record says which activities a timer has overtaken.
     ServerRetries = 13;
-    /// An undoing is due until it has completed, or is waived. A repeated termination does not end the wait for running steps.
+    /// A compensation is due until it has completed, or is waived. A repeated termination does not end the wait for running steps.
     Waivers = 13;
     /// Terminations, cancels and jobs drop the activities that any end has left. Also the field `ControlStep::unawaited`.
     UnawaitedSteps = 13;

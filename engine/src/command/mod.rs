@@ -21,7 +21,7 @@ use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
 pub use activities::{CompleteActivity, RecordLostDelivery, TaskId};
-pub use activities::{EndPauses, WithdrawAttempt};
+pub use activities::{EndBackoffs, WithdrawAttempt};
 pub use cancels::{Cancel, CopyEndRules, Waive, WithdrawActivities};
 pub use features::BASELINE_COMMAND_SET;
 pub use features::{COMMAND_SET, Feature};
@@ -250,11 +250,11 @@ pub enum Command {
     CopyEndRules(CopyEndRules),
     /// Begins the next attempts of retried activities now.
     #[prost(message, tag = "150")]
-    EndPauses(EndPauses),
+    EndBackoffs(EndBackoffs),
     /// Ends a retried activity without a further attempt.
     #[prost(message, tag = "151")]
     WithdrawAttempt(WithdrawAttempt),
-    /// Waives the undoing of a handler.
+    /// Waives the compensation of a handler.
     #[prost(message, tag = "152")]
     Waive(Waive),
     /// Lets an orchestration and some of its descendants go on after their failures.

@@ -4,7 +4,7 @@
 //! changed record to a [`Plan`]. Each function reads the rows as they were before the command. If it rejects the command, the
 //! plan is dropped, so a rejected command changes nothing.
 //!
-//! Each feature has a folder, and `src/api` of the server has the same ones: [`instances`], [`endings`], [`repairs`],
+//! Each feature has a directory, and `src/api` of the server has the same ones: [`instances`], [`endings`], [`repairs`],
 //! [`entities`], [`schedules`], [`hubs`] and [`jobs`]. They share [`plan`] and [`refusals`]. [`deliver`](mod@deliver) applies the
 //! messages between instances, and [`legacy`] has what only old logs need.
 
@@ -44,7 +44,7 @@ pub(super) fn decide(plan: &mut Plan<'_>, command: Command) -> CommandResult {
         Command::FailTurn(command) => turn::fail_turn(plan, command),
         Command::CompleteActivity(command) => activity::complete_activity(plan, command),
         Command::RecordLostDelivery(command) => activity::record_lost_delivery(plan, command),
-        Command::EndPauses(command) => retries::end_pauses(plan, &command),
+        Command::EndBackoffs(command) => retries::end_backoffs(plan, &command),
         Command::WithdrawAttempt(command) => retries::withdraw_attempt(plan, &command),
         Command::FireTimers(command) => timers::fire_timers(plan, command),
         Command::RaiseEvent(command) => raise_event::raise_event(plan, command),

@@ -21,8 +21,8 @@ impl Plan<'_> {
     }
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one. False before [`Feature::Waivers`].
-    pub(crate) fn is_undoing(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        !self.predates(Feature::Waivers) && read::is_undoing(self.view, at.hub, record)
+    pub(crate) fn is_compensation(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        !self.predates(Feature::Waivers) && read::is_compensation(self.view, at.hub, record)
     }
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn refusal(at: &InstanceKey, phase: Phase) -> Rejection {
         Phase::Active => return Rejection::NotEnded { instance },
         Phase::Terminating => return Rejection::Terminating { instance },
         Phase::Cancelling => return Rejection::Cancelling { instance },
-        Phase::Stopping | Phase::Compensating => return Rejection::Undoing { instance },
+        Phase::Stopping | Phase::Compensating => return Rejection::Compensating { instance },
         Phase::Completed => "Completed",
         Phase::Failed => "Failed",
         Phase::Terminated | Phase::Cancelled => "Terminated",

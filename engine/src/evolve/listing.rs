@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use crate::state::long_keys::{child_key, held_key};
 use crate::state::tables::{
-    CHILD_INDEX, CHILDREN_BY_PARENT, DUE_ENDS, HELD_COUNTS, HELD_INSTANCES, INSTANCES,
-    INSTANCES_BY_CREATION, INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX, UNDOINGS,
+    CHILD_INDEX, CHILDREN_BY_PARENT, COMPENSATIONS, DUE_ENDS, HELD_COUNTS, HELD_INSTANCES,
+    INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, RUNS_BY_END, TERM_INDEX,
 };
 use crate::state::terms::term_rows;
 use crate::state::{InstanceKey, InstanceRecord};
@@ -127,8 +127,9 @@ pub(crate) fn index_rows(
     let ended = if record.is_terminal() { record.completed() } else { None };
     let ended = ended.map(|time| INSTANCES_BY_END.key((prefix, time, &at.instance)));
     let due = record.end_due().map(|time| DUE_ENDS.key((at.hub, time, &at.instance)));
-    let undoing = record.postponed_end().map(|it| UNDOINGS.key((at.hub, it.since, &at.instance)));
+    let compensation =
+        record.postponed_end().map(|it| COMPENSATIONS.key((at.hub, it.since, &at.instance)));
     let held = held_key(at, record).map(|key| HELD_INSTANCES.key(key));
     let is_listed = !at.is_entity();
-    [Some(created), ended, due, undoing, held].into_iter().flatten().filter(move |_| is_listed)
+    [Some(created), ended, due, compensation, held].into_iter().flatten().filter(move |_| is_listed)
 }

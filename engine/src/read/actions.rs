@@ -52,7 +52,7 @@ pub fn next_due_of_instances(view: &dyn View) -> Option<i64> {
     or_next_end(view, next)
 }
 
-/// Like [`next_due_of_instances`], for a server that skips time. It takes several pauses of retries in one step, because their jitter
+/// Like [`next_due_of_instances`], for a server that skips time. It takes several backoffs in one step, because their jitter
 /// gives each a time of its own. No attempt is later by more than this jitter.
 pub fn next_skip(view: &dyn View, now: i64) -> Option<i64> {
     let first = next_due_of_instances(view)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{has_unawaited_activities, has_work_to_drop, hub_closed, hub_frozen, periods_begin};
-use crate::state::tables::{DUE_ENDS, END_RULES, UNDOINGS};
+use crate::state::tables::{COMPENSATIONS, DUE_ENDS, END_RULES};
 use crate::state::{
     CancelRecord, Deadline, EndRules, HandlerRef, HubId, InstanceKey, InstanceRecord, LateStop,
     Phase,
@@ -25,9 +25,9 @@ pub struct EndState {
     /// See [`InstanceRecord::handler_of`].
     #[prost(string, optional, tag = "4")]
     pub handler_of: Option<String>,
-    /// Set while the orchestration waits for its undoing: the time of its last turn.
+    /// Set while the orchestration waits for its compensation: the time of its last turn.
     #[prost(int64, optional, tag = "5")]
-    pub undoing_since: Option<i64>,
+    pub compensation_since: Option<i64>,
     /// See [`InstanceRecord::earlier_handlers`].
     #[prost(string, repeated, tag = "6")]
     pub earlier_handlers: Vec<String>,
@@ -43,9 +43,9 @@ pub struct EndState {
     /// See [`InstanceRecord::is_waived`].
     #[prost(bool, tag = "10")]
     pub is_waived: bool,
-    /// See [`EndRules::is_undoing`].
+    /// See [`EndRules::is_compensation`].
     #[prost(bool, tag = "11")]
-    pub is_undoing: bool,
+    pub is_compensation: bool,
     /// Whether this is a handler that a person must repair or waive.
     #[prost(bool, tag = "12")]
     pub needs_person: bool,
@@ -66,14 +66,14 @@ impl EndState {
             deadline: current_deadline(view, at.hub, record),
             handler: record.handler().cloned().map(Box::new),
             handler_of: record.handler_of().map(str::to_owned),
-            undoing_since: record.postponed_end().map(|it| it.since),
+            compensation_since: record.postponed_end().map(|it| it.since),
             earlier_handlers: record.earlier_handlers().to_vec(),
             undone_with: record.undone_with().to_owned(),
             has_unawaited_activities: has_unawaited_activities(view, at, record)
                 || has_work_to_drop(view, at, record),
             is_waived: record.is_waived(),
             late_stop: record.late_stop(),
-            is_undoing: is_undoing(view, at.hub, record),
+            is_compensation: is_compensation(view, at.hub, record),
             needs_person: needs_person(view, at.hub, record),
             dropped_activities: record.unawaited().map_or(0, |it| it.dropped_count),
         };
@@ -96,9 +96,9 @@ fn rules_of_handler(view: &dyn View, hub: HubId, record: &InstanceRecord) -> Opt
     record.handler_of().map(|_| end_rules_of(view, hub).unwrap_or_default())
 }
 
-/// See [`EndRules::is_undoing`].
-pub(crate) fn is_undoing(view: &dyn View, hub: HubId, record: &InstanceRecord) -> bool {
-    rules_of_handler(view, hub, record).is_some_and(|rules| rules.is_undoing(record))
+/// See [`EndRules::is_compensation`].
+pub(crate) fn is_compensation(view: &dyn View, hub: HubId, record: &InstanceRecord) -> bool {
+    rules_of_handler(view, hub, record).is_some_and(|rules| rules.is_compensation(record))
 }
 
 /// See [`InstanceRecord::needs_person`].
@@ -106,7 +106,7 @@ pub(crate) fn needs_person(view: &dyn View, hub: HubId, record: &InstanceRecord)
     rules_of_handler(view, hub, record).is_some_and(|rules| record.needs_person(&rules))
 }
 
-/// If an undoing is due, returns the id of its handler. The orchestration is this handler, or its instance.
+/// If a compensation is due, returns the id of its handler. The orchestration is this handler, or its instance.
 pub(crate) fn due_handler<'a>(
     view: &dyn View,
     at: &'a InstanceKey,
@@ -147,9 +147,9 @@ pub(crate) fn next_end(view: &dyn View) -> Option<(i64, HubId)> {
     firsts.filter(|(hub, _)| !hub_frozen(view, *hub)).map(|(hub, cursor)| (cursor.time, hub)).min()
 }
 
-/// Returns for each task hub since when an orchestration has waited for its undoing.
-pub fn oldest_undoings(view: &dyn View) -> Vec<(HubId, i64)> {
-    let after = |hub: Option<HubId>| UNDOINGS.with(()).after(hub).first_key(view);
+/// Returns for each task hub since when an orchestration has waited for its compensation.
+pub fn oldest_compensations(view: &dyn View) -> Vec<(HubId, i64)> {
+    let after = |hub: Option<HubId>| COMPENSATIONS.with(()).after(hub).first_key(view);
     let firsts = std::iter::successors(after(None), |(hub, _)| after(Some(*hub)));
     firsts.map(|(hub, cursor)| (hub, cursor.time)).collect()
 }

@@ -43,9 +43,9 @@ pub use descendants::{ChildrenAnswer, EarlierGenerations, GetChildren, children_
 pub(crate) use descendants::{earlier_generations, first_generation, has_earlier_generations};
 pub use details::UnawaitedActivity;
 pub use details::{DetailsAnswer, GetDetails};
-pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules, oldest_undoings};
+pub use ends::{EndState, end_rules, end_rules_of, lacks_end_rules, oldest_compensations};
 pub(crate) use ends::{
-    current_deadline, due_handler, first_end_of, is_undoing, needs_person, next_end,
+    current_deadline, due_handler, first_end_of, is_compensation, needs_person, next_end,
 };
 pub use entities::{EntityListFilter, EntitySlice, ListedEntity, metadata};
 pub use entity::calls_in;
@@ -96,7 +96,7 @@ pub use retries::{
     ListRetries, ListedRetry, RetriedActivity, RetriesAnswer, RetryProgress, is_attempt_unwanted,
     oldest_retries,
 };
-pub(crate) use retries::{is_paused, retried_tasks};
+pub(crate) use retries::{is_in_backoff, retried_tasks};
 pub use retrying::RetriedStep;
 pub use schedules::schedules_after;
 pub use schedules::{GetSchedules, due_schedules, next_schedule_due};

@@ -6,7 +6,7 @@
 use super::entity::{entity, first_operation};
 use super::inbox::first_event;
 use super::instance::head;
-use super::retries::is_paused;
+use super::retries::is_in_backoff;
 use crate::event::time_of;
 use crate::state::tables::{INBOX, QUEUED_ENTITIES, TASKS};
 use crate::state::{ActionKey, InstanceKey};
@@ -77,7 +77,7 @@ impl OpenWorkScan {
                     for tasks in tasks.chunk_by(|a, b| a.0.at == b.0.at) {
                         let record = head(view, &tasks[0].0.at).unwrap_or_default();
                         let ready =
-                            tasks.iter().filter(|(item, task)| !is_paused(view, item, task));
+                            tasks.iter().filter(|(item, task)| !is_in_backoff(view, item, task));
                         self.found.extend(ready.map(|(item, task)| {
                             let class = WorkClass::of_activity(task, record.tags());
                             let effect = Effect::ActivityReady { item: item.clone(), class };

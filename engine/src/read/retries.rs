@@ -27,7 +27,7 @@ pub struct RetryProgress {
     /// Time of the first failure.
     #[prost(int64, tag = "2")]
     pub since: i64,
-    /// End of the pause. Unset while the next attempt waits for a worker, or runs.
+    /// End of the backoff. Unset while the next attempt waits for a worker, or runs.
     #[prost(int64, optional, tag = "3")]
     pub next_attempt: Option<i64>,
     /// Whether the next attempt waits for the turn of a fired timer instead.
@@ -52,9 +52,9 @@ pub struct RetriedActivity {
 impl RetriedActivity {
     pub(super) fn of(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> Option<Self> {
         let retry = task.retry.as_ref()?;
-        let is_paused = is_paused(view, item, task);
-        let is_held = is_paused && retry.is_held;
-        let next_attempt = (is_paused && !is_held).then_some(task.scheduled);
+        let is_in_backoff = is_in_backoff(view, item, task);
+        let is_held = is_in_backoff && retry.is_held;
+        let next_attempt = (is_in_backoff && !is_held).then_some(task.scheduled);
         Some(RetriedActivity {
             task_id: task.task_id,
             progress: RetryProgress {
@@ -68,8 +68,8 @@ impl RetriedActivity {
     }
 }
 
-/// Whether an activity waits for the end of its pause.
-pub(crate) fn is_paused(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> bool {
+/// Whether an activity waits for the end of its backoff.
+pub(crate) fn is_in_backoff(view: &dyn View, item: &ActionKey, task: &TaskRecord) -> bool {
     task.retry.is_some() && TIMERS.contains(view, item)
 }
 
@@ -164,9 +164,9 @@ pub struct ListedRetry {
     /// Time of the first failure, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub since: i64,
-    /// Whether the activity waits for the end of a pause.
+    /// Whether the activity waits for the end of a backoff.
     #[prost(bool, tag = "4")]
-    pub is_paused: bool,
+    pub is_in_backoff: bool,
 }
 
 impl ListRetries {
@@ -180,8 +180,8 @@ impl ListRetries {
             rows.limit(PAGE_SIZE).rows(view).into_iter().map(|((hub, since, first), row)| {
                 let ActionKey { at, generation, .. } = first;
                 let task = TaskId { hub, instance: at.instance, generation, number: row.number };
-                let is_paused = TIMERS.contains(view, task.key());
-                ListedRetry { task, name: row.name, since, is_paused }
+                let is_in_backoff = TIMERS.contains(view, task.key());
+                ListedRetry { task, name: row.name, since, is_in_backoff }
             });
         let activities: Vec<_> = listed.collect();
         RetriesAnswer { has_more: activities.len() == PAGE_SIZE, activities }

@@ -66,7 +66,7 @@ pub struct TreeNode {
     /// Whether a termination would drop an activity that the orchestration has not awaited.
     #[prost(bool, tag = "8")]
     pub has_work_to_drop: bool,
-    /// Set while an undoing is due: the id of its handler, which can be this orchestration.
+    /// Set while a compensation is due: the id of its handler, which can be this orchestration.
     #[prost(string, optional, tag = "9")]
     pub due_handler: Option<String>,
     /// Whether the orchestration has failed.

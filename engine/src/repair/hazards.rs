@@ -31,7 +31,7 @@ pub struct Hazards {
     /// The steps that a reset after a handler begins again in their old turn. The SDKs derive generated ids from the time of the turn.
     #[prost(message, repeated, tag = "8")]
     pub old_keys: Vec<StepGroup>,
-    /// The ancestor whose undoing has included the repaired child. Empty if there is none.
+    /// The ancestor whose compensation has included the repaired child. Empty if there is none.
     #[prost(string, tag = "9")]
     pub undone_with: String,
     /// An orchestration that goes on, although it was cancelled or terminated after its failure. Empty if there is none.

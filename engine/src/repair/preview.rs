@@ -65,7 +65,7 @@ pub struct GetRepair {
     /// Whether this restart has a new id.
     #[prost(bool, tag = "11")]
     pub is_copy: bool,
-    /// The handler of this child, if the parent has last heard that its undoing is due.
+    /// The handler of this child, if the parent has last heard that its compensation is due.
     #[prost(string, optional, tag = "12")]
     pub due_handler: Option<String>,
 }
@@ -123,7 +123,7 @@ pub struct RepairAnswer {
 /// The handler or the ancestor that has undone an orchestration. The error of a refused repair names it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct UndoneBy {
-    /// Id of the ancestor whose undoing includes the orchestration, or else of its own handler.
+    /// Id of the ancestor whose compensation includes the orchestration, or else of its own handler.
     #[prost(string, tag = "1")]
     pub instance: String,
     /// Whether the own handler has completed, or is waived.

@@ -36,7 +36,7 @@ static RULES: &[(&[u8], Rule)] = &[
     (ENTITY_STATES.prefix(), |it, row| it.move_with(&ENTITY_STATES.parse(&row.key)?, row)),
     (ENTITIES_BY_CHANGE.prefix(), |it, row| it.move_by_cursor(ENTITIES_BY_CHANGE.parse(&row.key)?, row)),
     (DUE_ENDS.prefix(), |it, row| it.move_by_cursor(DUE_ENDS.parse(&row.key)?, row)),
-    (UNDOINGS.prefix(), |it, row| it.move_by_cursor(UNDOINGS.parse(&row.key)?, row)),
+    (COMPENSATIONS.prefix(), |it, row| it.move_by_cursor(COMPENSATIONS.parse(&row.key)?, row)),
     (HELD_INSTANCES.prefix(), Repartition::move_held),
     (CONTENDED_ENTITIES.prefix(), |it, row| it.move_with(&CONTENDED_ENTITIES.parse(&row.key)?, row)),
     // This prefix also covers `ENTITY_QUEUES` and `LOCK_REQUESTS`.

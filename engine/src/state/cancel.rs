@@ -128,7 +128,7 @@ impl HandlerRef {
         !is_terminal(self.status())
     }
 
-    /// An undoing is due until it has completed, or is waived.
+    /// A compensation is due until it has completed, or is waived.
     pub fn is_due(&self) -> bool {
         self.undoes && self.status() != OrchestrationStatus::Completed && !self.is_waived
     }

@@ -28,7 +28,7 @@ pub struct EndRules {
     pub deadlines: BTreeMap<String, u64>,
     /// The settings whose handlers undo, such as `on-cancel:order`.
     #[prost(string, repeated, tag = "5")]
-    pub undoing: Vec<String>,
+    pub compensation: Vec<String>,
     /// Names of the last handlers that the rules have lost, the newest first. A search for failed handlers needs them.
     #[prost(string, repeated, tag = "6")]
     pub former_handlers: Vec<String>,
@@ -64,7 +64,7 @@ impl EndRules {
         };
         let (pattern, name) = NamePattern::choose(handlers, &name.to_lowercase())
             .filter(|(_, it)| *it != Self::OFF)?;
-        let undoes = self.undoing.iter().any(|it| it.strip_prefix(prefix) == Some(pattern));
+        let undoes = self.compensation.iter().any(|it| it.strip_prefix(prefix) == Some(pattern));
         Some(HandlerRule { name, undoes })
     }
 
@@ -102,10 +102,10 @@ impl EndRules {
     }
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one.
-    pub fn is_undoing(&self, record: &InstanceRecord) -> bool {
+    pub fn is_compensation(&self, record: &InstanceRecord) -> bool {
         match (record.handler_of(), record.ancestors()) {
             (None, _) => false,
-            (_, Some(ancestors)) => ancestors.await_undoing,
+            (_, Some(ancestors)) => ancestors.await_compensation,
             // Before `Feature::Waivers`, a restart has removed the ancestors of a handler.
             (_, None) => self.only_undoes(record.name()),
         }
@@ -117,7 +117,9 @@ impl EndRules {
         let mut marks = Vec::new();
         for (prefix, rules) in tables {
             let patterns = rules.iter().filter(|(_, name)| *name == handler);
-            marks.extend(patterns.map(|(it, _)| self.undoing.contains(&format!("{prefix}{it}"))));
+            marks.extend(
+                patterns.map(|(it, _)| self.compensation.contains(&format!("{prefix}{it}"))),
+            );
         }
         !marks.is_empty() && !marks.contains(&false)
     }

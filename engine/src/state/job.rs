@@ -151,11 +151,11 @@ impl JobAction {
             && filter.parent.is_empty()
     }
 
-    /// Whether a job skips an orchestration with this name that belongs to an undoing.
+    /// Whether a job skips an orchestration with this name that belongs to a compensation.
     ///
     /// The id of a handler begins with that of its order. So a second job for `id:order-*` would end the refunds that the first one
     /// has caused. The exception is a filter that asks for handlers: by their tag, their exact name or their exact ids.
-    pub fn skips_undoing(self, filter: &ListFilter, name: &str) -> bool {
+    pub fn skips_compensation(self, filter: &ListFilter, name: &str) -> bool {
         let is_named = filter.texts.iter().any(|text| match text.field() {
             TextField::Name => {
                 text.patterns.iter().any(|it| it.parts.len() == 1 && it.matches(name))
@@ -302,15 +302,15 @@ pub enum SkipReason {
     Handler = 17,
     /// The handler of the orchestration has begun to undo its steps.
     Undone = 18,
-    /// The undoing of an ancestor includes the steps of the orchestration.
+    /// The compensation of an ancestor includes the steps of the orchestration.
     UndoneAncestor = 19,
-    /// The undoing of the orchestration has not completed, and nobody has waived it.
-    DueUndoing = 20,
+    /// The compensation of the orchestration has not completed, and nobody has waived it.
+    DueCompensation = 20,
     /// The orchestration is a waived handler, or a descendant of one.
     Waived = 21,
-    /// The orchestration belongs to an undoing, and the restart would give it a new id.
+    /// The orchestration belongs to a compensation, and the restart would give it a new id.
     CopyOfHandler = 22,
-    /// The orchestration belongs to an undoing whose instance may have run again.
+    /// The orchestration belongs to a compensation whose instance may have run again.
     OutdatedHandler = 23,
     /// The name of the orchestration has the rule `once`.
     RunsOnce = 24,

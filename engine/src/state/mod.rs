@@ -9,6 +9,7 @@
 mod backlog;
 mod cancel;
 mod child;
+mod compensation;
 mod counts;
 mod end_rules;
 mod entity;
@@ -37,7 +38,6 @@ pub(crate) mod terms;
 mod timer;
 pub(crate) mod tombstone;
 mod unawaited;
-mod undoing;
 
 pub use backlog::Backlog;
 pub use cancel::{
@@ -45,6 +45,7 @@ pub use cancel::{
 };
 pub use child::EarlierChildren;
 pub use child::{ChildIndex, ChildRecord};
+pub use compensation::{Ancestors, PostponedEnd};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
 pub use end_rules::{EndRules, HandlerRule};
@@ -92,7 +93,6 @@ pub use terms::TermIndex;
 pub use timer::{TimerKind, TimerRecord};
 pub use tombstone::Tombstone;
 pub use unawaited::Unawaited;
-pub use undoing::{Ancestors, Undoing};
 
 /// Format version that this build writes.
 pub(crate) const FORMAT: u32 = 1;

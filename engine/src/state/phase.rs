@@ -36,7 +36,7 @@ pub enum Request {
     Terminate,
     /// The passing of the deadline.
     Deadline,
-    /// A start with the same id, if its reuse policy allows it. A termination that needs an undoing also refuses it.
+    /// A start with the same id, if its reuse policy allows it. A termination that needs a compensation also refuses it.
     Replace,
     /// A new start with the same id and input.
     Restart,

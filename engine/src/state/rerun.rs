@@ -48,13 +48,13 @@ impl InstanceRecord {
         let has_stopped = self.phase() > Phase::Completed;
         let runs_once = rules.runs_once_in_set(command_set, self);
         let columns = [
-            (self.due_handler().is_some(), SkipReason::DueUndoing),
+            (self.due_handler().is_some(), SkipReason::DueCompensation),
             (self.is_waived(), SkipReason::Waived),
             // The instance would not hear of the copy, and could continue beside it.
-            (rules.is_undoing(self), SkipReason::CopyOfHandler),
+            (rules.is_compensation(self), SkipReason::CopyOfHandler),
             (runs_once && !has_stopped, SkipReason::RunsOnce),
             // It may have paid before its failure.
-            (runs_once && has_stopped && !self.has_completed_undoing(), SkipReason::RunsOnce),
+            (runs_once && has_stopped && !self.has_completed_compensation(), SkipReason::RunsOnce),
             (runs_once && self.is_cancelled_by_client(), SkipReason::RunsOnce),
         ];
         #[rustfmt::skip]

@@ -4,10 +4,10 @@ use durahub_proto::wire;
 
 use super::ActionKey;
 
-/// In nanoseconds. The pauses decide the results of stored commands, so other numbers need a new `Feature`.
-const FIRST_PAUSE: i64 = 1_000_000_000;
-/// With its jitter, this pause lasts up to five minutes.
-const LONGEST_PAUSE: i64 = 240 * FIRST_PAUSE;
+/// In nanoseconds. The backoffs decide the results of stored commands, so other numbers need a new `Feature`.
+const FIRST_BACKOFF: i64 = 1_000_000_000;
+/// With its jitter, this backoff lasts up to five minutes.
+const LONGEST_BACKOFF: i64 = 240 * FIRST_BACKOFF;
 
 /// The part of a task's record for its failed attempts. The orchestration has seen none of them.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -60,15 +60,15 @@ impl ActionKey {
 
 impl Retry {
     /// A held attempt looks at its orchestration again after this time.
-    pub(crate) const HOLD: i64 = LONGEST_PAUSE;
+    pub(crate) const HOLD: i64 = LONGEST_BACKOFF;
 
-    /// The pause after a number of failures, without its jitter. It doubles with each failure.
-    pub(crate) fn shortest_pause(failures: u32) -> i64 {
-        LONGEST_PAUSE.min(FIRST_PAUSE << failures.saturating_sub(1).min(16))
+    /// The backoff after a number of failures, without its jitter. It doubles with each failure.
+    pub(crate) fn shortest_backoff(failures: u32) -> i64 {
+        LONGEST_BACKOFF.min(FIRST_BACKOFF << failures.saturating_sub(1).min(16))
     }
 
     pub(crate) fn longest_jitter(failures: u32) -> i64 {
-        Retry::shortest_pause(failures) / 4
+        Retry::shortest_backoff(failures) / 4
     }
 
     /// Returns the fields of the activity's key in the index. They are the same for all attempts.

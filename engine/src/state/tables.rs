@@ -137,8 +137,8 @@ pub(crate) static EVICTABLE_KEYS: Table<((u32, u8), i64, String, String), u64> =
 pub(crate) static END_RULES: Table<u32, EndRules> = Table::new(&[0x34]);
 /// Index of the active orchestrations by task hub, end of the grace or deadline, and id.
 pub(crate) static DUE_ENDS: Table<(u32, ListCursor), ()> = Table::new(&[0x35]);
-/// Index of the orchestrations that wait for their undoing, by task hub, time of the last turn, and id.
-pub(crate) static UNDOINGS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
+/// Index of the orchestrations that wait for their compensation, by task hub, time of the last turn, and id.
+pub(crate) static COMPENSATIONS: Table<(u32, ListCursor), ()> = Table::new(&[0x36]);
 /// Index of the activities that the server retries, by task hub, time of the first failure, and key of the first attempt.
 pub(crate) static RETRIES: Table<(u32, i64, ActionKey), IndexedRetry> = Table::new(&[0x37]);
 /// Index of the held orchestrations by task hub, hash of their name and the type of their error, and id.

@@ -37,7 +37,7 @@ pub struct TaskRecord {
     /// action has none (R3.13).
     #[prost(string, tag = "9")]
     pub filter_version: String,
-    /// Time at which the activity was scheduled, or at which its pause ends. In nanoseconds since the Unix epoch.
+    /// Time at which the activity was scheduled, or at which its backoff ends. In nanoseconds since the Unix epoch.
     #[prost(int64, tag = "10")]
     pub scheduled: i64,
     /// How often a worker received the activity and returned no result, because the worker was lost or its lease

@@ -26,7 +26,7 @@ pub struct TimerRecord {
     pub operation: Option<Operation>,
     /// Whether the orchestrator has answered a failed step only with timers, as a retry policy does.
     #[prost(bool, tag = "6")]
-    pub is_retry_pause: bool,
+    pub is_backoff: bool,
     /// Set if the timer's turn has also begun a step, whose timeout it may be: the first number of this turn, plus 1.
     #[prost(uint64, tag = "7")]
     pub limited_steps: u64,
@@ -49,6 +49,6 @@ pub enum TimerKind {
     Forget = 11,
     /// Ends a pause of the events that wait for an open step.
     Backlog = 12,
-    /// Ends the pause of the retried activity with the same key.
+    /// Ends the backoff of the retried activity with the same key.
     Retry = 13,
 }

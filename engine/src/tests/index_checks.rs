@@ -7,10 +7,10 @@ use crate::event::EventCategory;
 use crate::evolve::listing::{index_rows, run_rows};
 use crate::state::keys::Raw;
 use crate::state::tables::{
-    CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HELD_INSTANCES,
+    COMPENSATIONS, CONTENDED_ENTITIES, DUE_ENDS, ENTITIES, ENTITIES_BY_CHANGE, HELD_INSTANCES,
     HISTORY_BY_GENERATION, HISTORY_BY_INSTANCE, INBOX, INSTANCES, INSTANCES_BY_CREATION,
     INSTANCES_BY_END, INSTANCES_BY_TERM, RETRIES, RUNS_BY_END, TASKS, TERM_INDEX, TIMERS,
-    TOMBSTONES, UNDOINGS,
+    TOMBSTONES,
 };
 use crate::state::terms::term_rows;
 use crate::state::{Backlog, IndexedRetry, TimerKind};
@@ -26,7 +26,7 @@ pub(crate) fn check_index(rows: &Rows) {
         INSTANCES_BY_CREATION.with(()).range,
         INSTANCES_BY_END.with(()).range,
         DUE_ENDS.with(()).range,
-        UNDOINGS.with(()).range,
+        COMPENSATIONS.with(()).range,
         HELD_INSTANCES.with(()).range,
     ];
     let stored =
@@ -60,7 +60,7 @@ pub(crate) fn check_retries(rows: &Rows) {
         let record = record.unwrap_or_else(|| panic!("{item:?} has outlived its generation"));
         assert!(record.steps().pending() > 0, "{item:?} is no pending step");
         assert_eq!(task.is_cancelled, record.is_cancelling(), "{item:?}");
-        if read::is_paused(rows, &item, &task) {
+        if read::is_in_backoff(rows, &item, &task) {
             assert!(!record.is_cancelling(), "the cancel waits for the pause of {item:?}");
             assert!(
                 item.first_number() >= record.retries().ended_below(),

@@ -5,7 +5,7 @@ use OrchestrationStatus::{Completed, Failed, Running, Suspended, Terminated};
 use super::*;
 use crate::InstanceRecord;
 use crate::state::tables::INSTANCES;
-use crate::state::{FORMAT, LateStop, Phase, StoredInstance, Undoing};
+use crate::state::{FORMAT, LateStop, Phase, PostponedEnd, StoredInstance};
 
 fn with_status(status: OrchestrationStatus) -> StoredInstance {
     StoredInstance {
@@ -20,7 +20,7 @@ fn with_status(status: OrchestrationStatus) -> StoredInstance {
 /// One legal record for each phase, in the order of the phases.
 fn legal_records() -> [StoredInstance; 9] {
     let cancelling = StoredInstance { cancel: Some(Box::default()), ..with_status(Running) };
-    let stopping = StoredInstance { undoing: Some(Box::default()), ..cancelling.clone() };
+    let stopping = StoredInstance { compensation: Some(Box::default()), ..cancelling.clone() };
     [
         with_status(Suspended),
         StoredInstance { terminating: true, ..with_status(Running) },
@@ -48,7 +48,8 @@ fn each_phase_has_a_legal_record() {
 
 #[test]
 fn planted_combinations_are_illegal() {
-    let cancelled_undoing = Box::new(Undoing { is_cancelled: true, ..Default::default() });
+    let cancelled_compensation =
+        Box::new(PostponedEnd { is_cancelled: true, ..Default::default() });
     let plant = |phase: Phase, change: &dyn Fn(&mut StoredInstance)| {
         let mut stored = legal_records()[phase as usize].clone();
         change(&mut stored);
@@ -63,14 +64,14 @@ fn planted_combinations_are_illegal() {
     plant(Phase::Cancelling, &|it| it.hold = Some(Box::default()));
     plant(Phase::Cancelling, &|it| it.late_stop = Some(LateStop::default()));
     plant(Phase::Stopping, &|it| it.cancel = None);
-    plant(Phase::Stopping, &|it| it.undoing = Some(cancelled_undoing.clone()));
+    plant(Phase::Stopping, &|it| it.compensation = Some(cancelled_compensation.clone()));
     plant(Phase::Compensating, &|it| {
         it.status = Suspended.into();
         it.suspension = Some(Default::default());
     });
     plant(Phase::Completed, &|it| it.handler = Some(Box::default()));
     plant(Phase::Failed, &|it| it.cancel = Some(Box::default()));
-    plant(Phase::Terminated, &|it| it.undoing = Some(Box::default()));
+    plant(Phase::Terminated, &|it| it.compensation = Some(Box::default()));
 }
 
 /// Changes the row of a new orchestration, and lets a command read and write it.

@@ -1,4 +1,4 @@
-//! Measures the free space of the file system that contains the data folder.
+//! Measures the free space of the file system that contains the data directory.
 
 use std::io;
 use std::path::Path;

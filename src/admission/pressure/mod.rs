@@ -9,7 +9,7 @@
 //! A level ends only when a little more space is free than at its beginning ([`level`]). Otherwise the level would
 //! change too often. The level `Low` of the disk also lasts until the file `reserve` fits.
 //!
-//! The highest level of all resources applies. [`disk`] measures the file system of the data folder. [`memory`]
+//! The highest level of all resources applies. [`disk`] measures the file system of the data directory. [`memory`]
 //! measures the memory of this process. A lack of memory causes at most the level `Low`, because at `Critical` the node
 //! would also stop the work that frees memory when it ends. [`monitor`] measures disk and memory once a second, and more
 //! often while little disk space is left ([`poll_interval`]).
@@ -50,7 +50,7 @@ const MEMORY_LOW: Watermark = Watermark::Percent(10);
 /// Resource of a node that can become scarce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResourceKind {
-    /// The file system of the data folder.
+    /// The file system of the data directory.
     Disk,
     /// The memory of this process.
     Memory,

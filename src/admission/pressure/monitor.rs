@@ -12,8 +12,8 @@ use super::{Capacity, Pressure, ResourceKind, disk, memory};
 /// Measures the free disk space and memory of a node periodically.
 pub struct ResourceMonitor {
     pressure: Pressure,
-    /// The data folder. `None` for a node that stores nothing on disk.
-    folder: Option<PathBuf>,
+    /// The data directory. `None` for a node that stores nothing on disk.
+    directory: Option<PathBuf>,
     reserve_shortfall: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Resources whose last measurement failed. Only the first failure in a row is logged.
     has_failed: [bool; ResourceKind::COUNT],
@@ -24,10 +24,10 @@ pub struct ResourceMonitor {
 impl ResourceMonitor {
     /// Creates a monitor, and measures disk and memory once. If a measurement fails, the pressure level does not
     /// change.
-    pub async fn start(pressure: Pressure, folder: Option<PathBuf>) -> ResourceMonitor {
+    pub async fn start(pressure: Pressure, directory: Option<PathBuf>) -> ResourceMonitor {
         let mut monitor = ResourceMonitor {
             pressure,
-            folder,
+            directory,
             reserve_shortfall: Arc::new(|| 0),
             has_failed: [false; ResourceKind::COUNT],
             pause: MAX_PAUSE,
@@ -50,13 +50,13 @@ impl ResourceMonitor {
     }
 
     async fn measure(&mut self) {
-        let (folder, budget) = (self.folder.clone(), self.pressure.memory_budget());
+        let (directory, budget) = (self.directory.clone(), self.pressure.memory_budget());
         let reserve_shortfall = Arc::clone(&self.reserve_shortfall);
         // The measurement runs on a blocking thread, because a call to a network file system can take a long time.
         let measurement = tokio::task::spawn_blocking(move || {
             // In this order, a reserve that grows meanwhile counts twice, and is never overlooked.
             let shortfall = reserve_shortfall();
-            let disk = folder.map(|folder| (ResourceKind::Disk, disk::capacity(&folder)));
+            let disk = directory.map(|directory| (ResourceKind::Disk, disk::capacity(&directory)));
             let memory = budget.map(|budget| (ResourceKind::Memory, memory::capacity(budget)));
             (shortfall, [disk, memory])
         });

@@ -24,7 +24,7 @@ pub(crate) struct NoEffect {
     pub(crate) error_reason: ErrorReason,
 }
 
-/// Like [`no_effect`], and also knows undoings and unawaited activities.
+/// Like [`no_effect`], and also knows compensations and unawaited activities.
 pub(crate) fn no_effect_with(
     action: Action,
     status: InstanceStatus,

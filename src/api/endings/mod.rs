@@ -4,7 +4,7 @@
 //!
 //! - [`cancel`], [`force_terminate`]: cancels, the rules for handlers and deadlines, and terminations without a worker;
 //! - [`view`], [`handlers`]: what users see of a cancel, a deadline and a handler;
-//! - [`waivers`]: an undoing that has failed, and that a person settles;
+//! - [`waivers`]: a compensation that has failed, and that a person settles;
 //! - [`purge`], [`retention`]: deletions, and why retention keeps a child.
 
 pub(crate) mod cancel;

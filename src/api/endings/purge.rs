@@ -131,7 +131,7 @@ impl Api {
         })
     }
 
-    /// The engine skips a child whose undoing is due. Whoever names such a child gets the reason instead. The purge of a handler
+    /// The engine skips a child whose compensation is due. Whoever names such a child gets the reason instead. The purge of a handler
     /// waives it, so it has the condition of a waiver.
     async fn check_compensations(&self, hub: HubId, ids: &[String]) -> Result<(), Status> {
         if !self.has_obstacles(hub) {
@@ -362,7 +362,7 @@ impl Api {
                 self.purge_levels(hub, levels.into_iter().skip(1).collect()).await.map(|_| None)
             }
             Err(Kept::Active(_)) => Ok(Some(SkipReason::ActiveDescendant)),
-            Err(Kept::Due { .. }) => Ok(Some(SkipReason::DueUndoing)),
+            Err(Kept::Due { .. }) => Ok(Some(SkipReason::DueCompensation)),
         }
     }
 

@@ -31,7 +31,8 @@ pub(crate) struct Ending {
     #[serde(default)]
     pub(crate) handler_undoes: bool,
     /// Set while the orchestration waits for its compensation: the time of its last turn.
-    pub(crate) undoing_since: Option<Time>,
+    #[serde(rename = "undoingSince")]
+    pub(crate) compensation_since: Option<Time>,
     /// Whether a compensation has begun a step, or includes this child. The server then refuses a rewind.
     #[serde(default)]
     pub(crate) is_undone: bool,
@@ -61,11 +62,11 @@ pub(crate) struct Ending {
 impl Ending {
     pub(crate) fn of(state: EndState, shows_payloads: bool) -> Ending {
         let EndState { cancel, deadline, handler, handler_of, undone_with, .. } = state;
-        let undoing_handler = handler.as_ref().filter(|it| it.undoes);
+        let compensation_handler = handler.as_ref().filter(|it| it.undoes);
         Ending {
-            handler_undoes: undoing_handler.is_some(),
-            undoing_since: state.undoing_since.map(Time),
-            is_undone: undoing_handler.is_some_and(|it| it.has_begun_step)
+            handler_undoes: compensation_handler.is_some(),
+            compensation_since: state.compensation_since.map(Time),
+            is_undone: compensation_handler.is_some_and(|it| it.has_begun_step)
                 || !undone_with.is_empty(),
             undone_with: Some(undone_with).filter(|it| !it.is_empty()),
             earlier_handler_instance_ids: state.earlier_handlers,
@@ -92,10 +93,10 @@ impl Ending {
     /// The phase as far as a client sees it. A termination that waits for its turn looks like [`Phase::Active`].
     pub(crate) fn phase(&self, status: InstanceStatus) -> Phase {
         match Phase::of_status(status.wire()) {
-            _ if self.undoing_since.is_some() && self.handler_instance_id.is_some() => {
+            _ if self.compensation_since.is_some() && self.handler_instance_id.is_some() => {
                 Phase::Compensating
             }
-            _ if self.undoing_since.is_some() => Phase::Stopping,
+            _ if self.compensation_since.is_some() => Phase::Stopping,
             Phase::Active if self.cause.is_some() => Phase::Cancelling,
             Phase::Terminated if self.cause.is_some() => Phase::Cancelled,
             phase => phase,

@@ -136,15 +136,15 @@ impl Api {
         Ok(false)
     }
 
-    /// Whether a handler exists, and its undoing is due.
+    /// Whether a handler exists, and its compensation is due.
     pub(crate) async fn is_due(&self, hub: HubId, handler: &str) -> Result<bool, Status> {
         Ok(self.record(hub, handler).await?.is_some_and(|it| it.is_due(&self.end_rules(hub))))
     }
 
-    /// Says why an orchestration that belongs to an undoing must not be repaired.
+    /// Says why an orchestration that belongs to a compensation must not be repaired.
     ///
     /// For example, a client has started a new order with the id of the failed one. The old handler could now refund the new order.
-    pub(crate) async fn refusal_of_undoing(
+    pub(crate) async fn refusal_of_compensation(
         &self,
         hub: HubId,
         instance: &str,
@@ -167,11 +167,11 @@ impl Api {
                 !handler.is_outdated() && (hears_of_waiver || !handler.is_terminal())
             }
         };
-        let is_outdated = !is_current && self.end_rules(hub).is_undoing(&handler);
+        let is_outdated = !is_current && self.end_rules(hub).is_compensation(&handler);
         Ok((is_outdated && !undoes_anyway).then_some(SkipReason::OutdatedHandler))
     }
 
-    /// Returns an ancestor whose undoing is due. Its handler would also undo what a repair of this descendant does.
+    /// Returns an ancestor whose compensation is due. Its handler would also undo what a repair of this descendant does.
     pub(crate) async fn due_ancestor(
         &self,
         hub: HubId,

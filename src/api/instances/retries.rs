@@ -1,4 +1,4 @@
-//! The activities that the server retries: what people see of them, and how an operator ends their pauses.
+//! The activities that the server retries: what people see of them, and how an operator ends their backoffs.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::waiting_reasons::time_in_text;
 use crate::api::model::{HubView, MINUTE, Time, short_error_type};
 use crate::api::{Api, propose, read_partition};
 use crate::clock::rough_duration;
-use crate::engine::command::EndPauses;
+use crate::engine::command::EndBackoffs;
 use crate::engine::read::{self, ListRetries, RetriedStep, RetryProgress};
 use crate::engine::state::NamePattern;
 use crate::engine::{Command, HubId};
@@ -141,7 +141,7 @@ impl Api {
             ));
         }
         let (pattern, partitions) = (name.to_lowercase(), self.0.partitions.all());
-        let sent = partitions.iter().map(|it| end_pauses(it, hub, NamePattern(&pattern)));
+        let sent = partitions.iter().map(|it| end_backoffs(it, hub, NamePattern(&pattern)));
         let retried: u64 = try_join_all(sent).await?.into_iter().sum();
         let count = retried + self.0.dispatch.leaders().resend_returned(hub, &pattern).await;
         let hub = self.0.dispatch.hub_name(hub);
@@ -151,7 +151,7 @@ impl Api {
 }
 
 /// An activity keeps its place in the list, so one that fails again at once gets no second attempt.
-async fn end_pauses(
+async fn end_backoffs(
     partition: &Partition,
     hub: HubId,
     name: NamePattern<'_>,
@@ -162,11 +162,11 @@ async fn end_pauses(
         let paused = page
             .activities
             .iter()
-            .filter(|it| it.is_paused && name.matches(&it.name.to_lowercase()));
+            .filter(|it| it.is_in_backoff && name.matches(&it.name.to_lowercase()));
         let tasks: Vec<_> = paused.map(|it| it.task.clone()).collect();
         count += tasks.len() as u64;
         if !tasks.is_empty() {
-            propose(partition, Command::EndPauses(EndPauses { hub, tasks })).await?;
+            propose(partition, Command::EndBackoffs(EndBackoffs { hub, tasks })).await?;
         }
         if !page.has_more {
             return Ok(count);

@@ -198,7 +198,7 @@ impl Api {
         let mut kept = Vec::new();
         for instance in targets {
             let reason = if needed.contains(&instance) {
-                Some(SkipReason::DueUndoing)
+                Some(SkipReason::DueCompensation)
             } else if is_recursive {
                 self.purge_descendants(hub, instance.clone()).await?
             } else {

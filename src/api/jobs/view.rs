@@ -177,7 +177,7 @@ impl HubView {
         if request.action == Action::Purge && self.api.has_obstacles(self.id) {
             found.checked = targets.len() as u64;
             for id in self.api.needed_by_compensations(self.id, targets).await? {
-                found.refuse(id, SkipReason::DueUndoing);
+                found.refuse(id, SkipReason::DueCompensation);
             }
             return Ok(found);
         }
@@ -231,7 +231,7 @@ impl HubView {
                 }
                 let belongs_to_handler = state.tags.contains_key(HANDLER_TAG);
                 if belongs_to_handler && self.skips_handler(action, &list, state).await? {
-                    // The job would stop the undoing that it has caused itself.
+                    // The job would stop the compensation that it has caused itself.
                     found.skipped_handlers += 1;
                 } else if skips_children && state.parent_instance_id.is_some() {
                     found.skipped_children += 1;
@@ -292,9 +292,9 @@ impl HubView {
         list: &ListFilter,
         state: &OrchestrationState,
     ) -> Result<bool, Status> {
-        let skips_undoing = action.info().in_job.skips_undoing(list, &state.name);
+        let skips_compensation = action.info().in_job.skips_compensation(list, &state.name);
         Ok(action == Action::Cancel
-            || (skips_undoing && self.end_state(&state.instance_id).await?.is_undoing))
+            || (skips_compensation && self.end_state(&state.instance_id).await?.is_compensation))
     }
 
     async fn end_state(&self, id: &str) -> Result<EndState, Status> {
@@ -474,7 +474,7 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
             "The handler of the instance, or of a descendant, has not ended."
         }
         SkipReason::Handler => "The instance is a handler, or a descendant of one.",
-        SkipReason::DueUndoing => {
+        SkipReason::DueCompensation => {
             "An unfinished compensation needs the instance. Repair its handler, or waive it."
         }
         SkipReason::Waived => "The instance belongs to a handler that is waived.",

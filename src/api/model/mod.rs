@@ -1,6 +1,6 @@
 //! The read model of the dashboard and the REST API: typed answers, and the reads that create them.
 //!
-//! For example, `hub.instance("order-7")` returns an [`Instance`]. Each feature defines its answers in its own folder, and this
+//! For example, `hub.instance("order-7")` returns an [`Instance`]. Each feature defines its answers in its own directory, and this
 //! module exports them all.
 //!
 //! The REST API returns these types as JSON, and their comments become the OpenAPI document. So fields may be added,

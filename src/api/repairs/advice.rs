@@ -139,7 +139,7 @@ pub(crate) fn refusal(
             "{subject} has a handler that is still running; wait for the handler, or terminate it; see: {}",
             instance_command("get", instance, &format!("--task-hub {hub}"))
         ),
-        SkipReason::DueUndoing => {
+        SkipReason::DueCompensation => {
             let handler = preview.undone.clone().unwrap_or_default().instance;
             format!(
                 "{subject} is not undone, because its handler {handler} has not completed, so a step could take effect twice; \

@@ -82,7 +82,7 @@ impl Api {
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.
         while let Some((top, record)) = ancestors.last() {
             let refusal = match record.is_handler() {
-                true => self.refusal_of_undoing(hub, top, false).await?,
+                true => self.refusal_of_compensation(hub, top, false).await?,
                 false => None,
             };
             if refusal == Some(SkipReason::Waived) {

@@ -176,7 +176,7 @@ impl Api {
         let mut checked = Box::pin(self.ask_family(query.clone(), options.clone())).await?;
         // A program may repair an order as soon as it has seen the end of its handler, before the order has.
         if let (Some(refusal), Some(undone)) = (&checked.preview.refusal, &checked.preview.undone)
-            && refusal.reason == SkipReason::DueUndoing
+            && refusal.reason == SkipReason::DueCompensation
             && self.wait_until_waiver_arrives(hub, &refusal.instance, &undone.instance).await?
         {
             checked = Box::pin(self.ask_family(query, options)).await?;
@@ -186,7 +186,7 @@ impl Api {
             |instance, reason| Some(PreviewRefusal { instance, reason, steps: Vec::new() });
         for (child, handler) in std::mem::take(&mut preview.lost_handlers) {
             if preview.refusal.is_none() && self.is_due(hub, &handler).await? {
-                preview.refusal = refuse(child, SkipReason::DueUndoing);
+                preview.refusal = refuse(child, SkipReason::DueCompensation);
                 preview.undone = Some(UndoneBy { instance: handler, ..Default::default() });
             }
         }
@@ -198,7 +198,8 @@ impl Api {
             preview.undone = Some(UndoneBy { instance: ancestor, ..Default::default() });
         }
         if preview.refusal.is_none()
-            && let Some(reason) = self.refusal_of_undoing(hub, &instance, undoes_anyway).await?
+            && let Some(reason) =
+                self.refusal_of_compensation(hub, &instance, undoes_anyway).await?
         {
             preview.refusal = refuse(instance, reason);
         }
@@ -317,7 +318,7 @@ impl Api {
                 reason @ (SkipReason::RunningChild
                 | SkipReason::ChildReplaced
                 | SkipReason::Undone
-                | SkipReason::DueUndoing
+                | SkipReason::DueCompensation
                 | SkipReason::RunsOnce
                 | SkipReason::Cancelled
                 | SkipReason::HandlerHasBegun

@@ -1,4 +1,4 @@
-//! The preview and the result of the repair of a family: "12 continue, 70 start over after their undoing, 1 needs a person".
+//! The preview and the result of the repair of a family: "12 continue, 70 start over after their compensation, 1 needs a person".
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,8 @@ pub(crate) enum Treatment {
     HandlerRunsAgain,
     Continues,
     StartsOver,
-    StartsOverAfterUndoing,
+    #[serde(rename = "startsOverAfterUndoing")]
+    StartsOverAfterCompensation,
     Waits,
     ContinuesAfterChildren,
     IsUndone,
@@ -92,7 +93,7 @@ impl Treatment {
         use repair::Treatment as Chosen;
         let treatment = match decision.treatment {
             Chosen::HandlerRunsAgain | Chosen::Waits if is_preview && decision.goes_on_later => {
-                Treatment::StartsOverAfterUndoing
+                Treatment::StartsOverAfterCompensation
             }
             Chosen::FollowsChildren if decision.goes_on_later => Treatment::ContinuesAfterChildren,
             Chosen::Continues | Chosen::StartsOver if !is_preview && decision.goes_on_later => {
@@ -116,7 +117,7 @@ impl Treatment {
             Treatment::Continues => ["continues", "continue"],
             Treatment::StartsOver => ["starts over", "start over"],
             Treatment::HandlerRunsAgain => ["runs its handler again", "run their handlers again"],
-            Treatment::StartsOverAfterUndoing => {
+            Treatment::StartsOverAfterCompensation => {
                 ["starts over after its compensation", "start over after their compensation"]
             }
             Treatment::Waits => {

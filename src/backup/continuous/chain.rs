@@ -1,4 +1,4 @@
-//! The folder of one chain: finds, reads and deletes its files.
+//! The directory of one chain: finds, reads and deletes its files.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -21,9 +21,9 @@ pub(super) fn chain_name(origin: u32, random: u32) -> String {
     format!("chain_{origin:08x}_{random:08x}")
 }
 
-/// Returns the random number of the cluster if the folder is a chain.
-pub(crate) fn chain_origin(folder: &Location) -> Option<u32> {
-    let (origin, _) = folder.name().strip_prefix("chain_")?.split_once('_')?;
+/// Returns the random number of the cluster if the directory is a chain.
+pub(crate) fn chain_origin(directory: &Location) -> Option<u32> {
+    let (origin, _) = directory.name().strip_prefix("chain_")?.split_once('_')?;
     u32::from_str_radix(origin, 16).ok()
 }
 
@@ -34,7 +34,7 @@ pub(super) fn file_name(number: u64) -> String {
 /// A chain with the files that it had when it was opened.
 #[derive(Clone)]
 pub(crate) struct Chain {
-    pub(crate) folder: Location,
+    pub(crate) directory: Location,
     /// The size of each file, by its number.
     sizes: BTreeMap<u64, u64>,
 }
@@ -56,11 +56,11 @@ pub(crate) enum End {
 }
 
 impl Chain {
-    pub(crate) async fn open(folder: Location) -> anyhow::Result<Chain> {
+    pub(crate) async fn open(directory: Location) -> anyhow::Result<Chain> {
         let numbered =
             |(name, size): (String, u64)| Some((name.strip_suffix(".log")?.parse().ok()?, size));
-        let sizes = folder.files().await?.into_iter().filter_map(numbered).collect();
-        Ok(Chain { folder, sizes })
+        let sizes = directory.files().await?.into_iter().filter_map(numbered).collect();
+        Ok(Chain { directory, sizes })
     }
 
     /// The number of the last file, or 0.
@@ -84,8 +84,8 @@ impl Chain {
     pub(super) async fn summary(&self, number: u64) -> anyhow::Result<Result<FileSummary, Defect>> {
         let read = match self.sizes.get(&number) {
             None => Ok(None),
-            Some(..=HEADER_BYTES) => self.folder.read(&file_name(number)).await,
-            Some(_) => self.folder.read_range(&file_name(number), Some(0..HEADER_BYTES)).await,
+            Some(..=HEADER_BYTES) => self.directory.read(&file_name(number)).await,
+            Some(_) => self.directory.read_range(&file_name(number), Some(0..HEADER_BYTES)).await,
         };
         let content = match read {
             Err(error) if is_archived(&error) => return Ok(Err(Defect::Archived)),
@@ -127,8 +127,8 @@ impl Chain {
     ) -> BoxStream<'_, anyhow::Result<(u64, Result<LogFile, Defect>)>> {
         let download = move |number| async move {
             // A task of its own goes on while the caller applies earlier files. Otherwise the request could time out.
-            let folder = self.folder.clone();
-            let content = tokio::spawn(async move { folder.read(&file_name(number)).await });
+            let directory = self.directory.clone();
+            let content = tokio::spawn(async move { directory.read(&file_name(number)).await });
             Ok((number, self.parse(number, content.await??)))
         };
         stream::iter(numbers).map(download).buffered(PARALLEL_DOWNLOADS).boxed()
@@ -136,7 +136,7 @@ impl Chain {
 
     fn parse(&self, number: u64, content: Option<Bytes>) -> Result<LogFile, Defect> {
         let file = LogFile::parse(&content.ok_or(Defect::Missing)?)?;
-        if file.summary().number != number || file.summary().chain != self.folder.name() {
+        if file.summary().number != number || file.summary().chain != self.directory.name() {
             return Err(Defect::Misplaced);
         }
         Ok(file)
@@ -174,18 +174,18 @@ impl Chain {
         let time = format_millis(last_millis);
         anyhow!(
             "the file {}/{} {defect}; the last restore point before it is {time}, which a restore reaches with --at {time}",
-            self.folder,
+            self.directory,
             file_name(number)
         )
     }
 
     pub(crate) async fn delete_before(&self, number: u64) -> anyhow::Result<()> {
         let names = self.sizes.range(..number).map(|(number, _)| file_name(*number));
-        self.folder.delete_files(names.collect()).await
+        self.directory.delete_files(names.collect()).await
     }
 
     pub(crate) async fn delete(&self) -> anyhow::Result<()> {
-        self.folder.delete(&file_name(self.last())).await
+        self.directory.delete(&file_name(self.last())).await
     }
 }
 
@@ -210,9 +210,9 @@ mod tests {
     /// The backup begins after file 1. The clock is ahead for file 2, and goes back before the cut of the backup.
     #[tokio::test]
     async fn a_base_is_never_before_a_moment_that_it_contains() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let name = chain_name(1, 1);
-        let location = Location::parse(folder.path().to_str().unwrap()).unwrap().child(&name);
+        let location = Location::parse(directory.path().to_str().unwrap()).unwrap().child(&name);
         for (number, millis) in [(1, 100), (2, 9000), (3, 9500)] {
             let (chain, indexes) = (name.clone(), vec![10 * number]);
             let moment = Moment {

@@ -33,7 +33,7 @@ pub(crate) struct FileSummary {
     pub(crate) chain: String,
     /// The number of the file, from 1.
     pub(crate) number: u64,
-    /// A random number. Two copies of a data folder write the same numbers, but not the same ids.
+    /// A random number. Two copies of a data directory write the same numbers, but not the same ids.
     pub(crate) id: u64,
     /// The command set that all nodes knew. No entry needs a newer one.
     pub(crate) command_set: u32,

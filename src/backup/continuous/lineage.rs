@@ -1,7 +1,7 @@
 //! Finds the chains of a location, and which of them continue each other.
 //!
 //! Say that a cluster wrote the chain A, lost its location for two hours, and then began the chain B. The bases of B name the
-//! last file of A, so A and B are one history. An older copy of the data folder also begins a new chain. But it names an earlier
+//! last file of A, so A and B are one history. An older copy of the data directory also begins a new chain. But it names an earlier
 //! file of A, so the two chains are rivals, and only the user can choose.
 
 use std::collections::BTreeMap;
@@ -50,9 +50,9 @@ pub(crate) async fn histories(chains: &[BasedChain]) -> anyhow::Result<Vec<Vec<&
         histories.push(history);
     }
     let earlier = histories.iter().flat_map(|history| &history[..history.len() - 1]);
-    let continued: Vec<_> = earlier.map(|it| it.chain.folder.name()).collect();
+    let continued: Vec<_> = earlier.map(|it| it.chain.directory.name()).collect();
     histories.retain(|history| {
-        history.last().is_some_and(|last| !continued.contains(&last.chain.folder.name()))
+        history.last().is_some_and(|last| !continued.contains(&last.chain.directory.name()))
     });
     Ok(histories)
 }
@@ -65,7 +65,7 @@ async fn predecessors<'a>(
     let lists = of.bases.iter().map(|base| &base.link.earlier_chains);
     let mut found = Vec::new();
     for named in lists.max_by_key(|list| list.len()).into_iter().flatten() {
-        if let Some(earlier) = chains.iter().find(|it| it.chain.folder.name() == named.chain)
+        if let Some(earlier) = chains.iter().find(|it| it.chain.directory.name() == named.chain)
             && earlier.chain.ends_with(named).await?
         {
             found.push(earlier);

@@ -76,7 +76,7 @@ impl Period {
     }
 
     pub(crate) fn has_base(&self, backup: &StoredBackup) -> bool {
-        self.bases.iter().any(|base| base.backup.folder.name() == backup.folder.name())
+        self.bases.iter().any(|base| base.backup.directory.name() == backup.directory.name())
     }
 
     fn first_base(&self) -> &ChainLink {

@@ -2,7 +2,7 @@
 //!
 //! A file takes three steps: the cluster records its [`FileSummary`], the node uploads it, and the cluster records it as stored. So
 //! after an error or a change of the leader, the last file of the location is one of the two in the record. If it is
-//! another, a different data folder has written it, and this cluster begins a chain of its own. If there is none, the
+//! another, a different data directory has written it, and this cluster begins a chain of its own. If there is none, the
 //! location may only be away, and the node waits for it.
 
 use std::time::Duration;
@@ -97,8 +97,8 @@ impl<'a> Writer<'a> {
             _ => {
                 let name = file_name(stored.number);
                 let is_unlisted =
-                    chain.last() < stored.number && chain.folder.contains(&name).await?;
-                ensure!(!is_unlisted, "the listing of {} lacks its file {name}", chain.folder);
+                    chain.last() < stored.number && chain.directory.contains(&name).await?;
+                ensure!(!is_unlisted, "the listing of {} lacks its file {name}", chain.directory);
                 return self.succeed_chain().await;
             }
         };
@@ -131,7 +131,7 @@ impl<'a> Writer<'a> {
         record.keys = Some(keys);
     }
 
-    /// A drive that is not mounted looks like an empty folder. Meanwhile the logs keep the changes, as in any outage.
+    /// A drive that is not mounted looks like an empty directory. Meanwhile the logs keep the changes, as in any outage.
     async fn wait_for_chain(&mut self, chain: &Chain) -> anyhow::Result<()> {
         let is_same_location = self.record.location == Some(self.schedule.location.full_name());
         if !is_same_location || self.has_only_earlier_chains().await? {
@@ -141,7 +141,7 @@ impl<'a> Writer<'a> {
         let problem = format!(
             "the chain {} has disappeared; the node keeps the changes, and waits an hour for it; to begin a new chain at \
              once, set another location in backup.to",
-            chain.folder
+            chain.directory
         );
         let now = self.schedule.clock.now_millis();
         match self.record.missing_since {
@@ -160,8 +160,8 @@ impl<'a> Writer<'a> {
 
     /// Whether the drive has returned after the node had begun a chain in its empty mount point.
     async fn has_only_earlier_chains(&self) -> anyhow::Result<bool> {
-        let folders = self.schedule.location.children().await?;
-        let is_listed = |chain: &str| folders.iter().any(|folder| folder.name() == chain);
+        let directories = self.schedule.location.children().await?;
+        let is_listed = |chain: &str| directories.iter().any(|directory| directory.name() == chain);
         let Record { stored, earlier_chains, .. } = &self.record;
         Ok(!is_listed(&stored.chain) && earlier_chains.iter().any(|it| is_listed(&it.chain)))
     }
@@ -351,15 +351,15 @@ impl<'a> Writer<'a> {
         self.upload(summary).await
     }
 
-    /// A write creates its folder. Without this check, an emptied location would get moments that nobody can restore.
+    /// A write creates its directory. Without this check, an emptied location would get moments that nobody can restore.
     async fn check_last_file(&self) -> anyhow::Result<()> {
-        let folder = self.schedule.location.child(&self.record.stored.chain);
+        let directory = self.schedule.location.child(&self.record.stored.chain);
         let name = file_name(self.record.stored.number);
-        let exists = match folder.contains(&name).await {
+        let exists = match directory.contains(&name).await {
             Err(error) if is_archived(&error) => true,
             exists => exists?,
         };
-        ensure!(exists, "the file {folder}/{name} has disappeared");
+        ensure!(exists, "the file {directory}/{name} has disappeared");
         Ok(())
     }
 
@@ -367,13 +367,13 @@ impl<'a> Writer<'a> {
         if summary.number > 1 {
             self.check_last_file().await?;
         }
-        let folder = self.schedule.location.child(&summary.chain);
+        let directory = self.schedule.location.child(&summary.chain);
         let entries = std::mem::take(&mut self.entries);
         let copy = summary.clone();
         let keys = self.archiver.keys.clone();
         let content = spawn_blocking(move || file::encode(copy, entries, &keys)).await??;
         let bytes = content.len() as u64;
-        folder.create(&file_name(summary.number), content).await?;
+        directory.create(&file_name(summary.number), content).await?;
         counter!(BACKUP_LOG_BYTES).increment(bytes);
         self.confirm(summary).await
     }

@@ -30,14 +30,14 @@ pub(super) struct Fdatasync {
     pub(super) p99: u64,
 }
 
-/// Measures the duration of `fdatasync` in a folder. The function deletes its temporary file afterwards.
+/// Measures the duration of `fdatasync` in a directory. The function deletes its temporary file afterwards.
 ///
 /// # Errors
 ///
-/// If the function cannot write to the folder.
-pub(super) fn measure_fdatasync(folder: &Path) -> anyhow::Result<Fdatasync> {
+/// If the function cannot write to the directory.
+pub(super) fn measure_fdatasync(directory: &Path) -> anyhow::Result<Fdatasync> {
     let name = format!(".durahub-bench-{}-{:08x}", std::process::id(), fastrand::u32(..));
-    let path = folder.join(name);
+    let path = directory.join(name);
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -45,7 +45,7 @@ pub(super) fn measure_fdatasync(folder: &Path) -> anyhow::Result<Fdatasync> {
         .with_context(|| format!("create {} to measure fdatasync", path.display()))?;
     let micros = measure_writes(&mut file);
     std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
-    let directory = folder.display().to_string();
+    let directory = directory.display().to_string();
     let micros = micros.with_context(|| format!("measure fdatasync in {directory}"))?;
     let (p50, p99) = (micros.value_at_quantile(0.5), micros.value_at_quantile(0.99));
     Ok(Fdatasync { directory, samples: micros.len(), p50, p99 })

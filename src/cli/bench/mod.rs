@@ -213,8 +213,8 @@ async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
     drop(workers);
     let cpu = if args.threads == 1 { thread_cpu().zip(cpu_before) } else { None };
     let cpu = cpu.map(|(after, before)| after.saturating_sub(before));
-    let folder = args.data_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let fdatasync = disk::measure_fdatasync(&folder).inspect_err(|error| {
+    let directory = args.data_dir.clone().unwrap_or_else(std::env::temp_dir);
+    let fdatasync = disk::measure_fdatasync(&directory).inspect_err(|error| {
         // The benchmark continues without the duration of `fdatasync`, because its other results are valid.
         eprintln!("the report contains no fdatasync duration: {error:#}");
     });

@@ -15,7 +15,7 @@ use super::load::LoadResult;
 use super::workload::{Plan, Workload};
 use crate::cli::output;
 
-/// Minimum duration of `fdatasync` on a real disk, in microseconds. A shorter duration means that the folder is in
+/// Minimum duration of `fdatasync` on a real disk, in microseconds. A shorter duration means that the directory is in
 /// memory.
 const MIN_DISK_MICROS: u64 = 10;
 

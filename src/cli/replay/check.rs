@@ -43,7 +43,7 @@ impl Checker {
         let events = self.read_history(id, None).await?;
         let notes = explain(self.connection.clone(), id).await;
         // The history lacks its end, but no worker will replay it.
-        if ending_in(&notes).is_some_and(|it| it.undoing_since.is_some()) {
+        if ending_in(&notes).is_some_and(|it| it.compensation_since.is_some()) {
             return Ok(Verdict::Fits);
         }
         let mut verdict = self.check_history(instance, events).await;

@@ -125,9 +125,13 @@ impl Dispatcher {
         {
             let stored = partition.try_read_stale(|rows| {
                 let view = &EngineView(rows);
-                (read::held_counts(view), read::oldest_undoings(view), read::oldest_retries(view))
+                (
+                    read::held_counts(view),
+                    read::oldest_compensations(view),
+                    read::oldest_retries(view),
+                )
             });
-            let (held, undoings, retries) = stored.unwrap_or_default();
+            let (held, compensations, retries) = stored.unwrap_or_default();
             for (hub, held) in held {
                 // A suspended instance is held without a work item.
                 self.queues.with_hub(hub, |_| ());
@@ -137,11 +141,12 @@ impl Dispatcher {
                 load.held += held;
                 load.hold_groups.extend(holds.unwrap_or_default().groups);
             }
-            for (hub, since) in undoings {
+            for (hub, since) in compensations {
                 // Without a queue, the gauge would keep its last value for ever.
                 self.queues.with_hub(hub, |_| ());
                 let load = loads.entry(hub).or_default();
-                load.longest_undoing = load.longest_undoing.max(now.saturating_sub(since));
+                load.longest_compensation =
+                    load.longest_compensation.max(now.saturating_sub(since));
             }
             for (hub, since) in retries {
                 self.queues.with_hub(hub, |_| ());

@@ -58,11 +58,11 @@ impl LimitedWork {
             let value = tag.and_then(|tag| tags.get(tag)).cloned().unwrap_or_default();
             CounterKey { limit: limit.id, value }
         };
-        // An instance keeps its permit until it is undone, so its undoing runs under this permit.
+        // An instance keeps its permit until it is undone, so its compensation runs under this permit.
         let is_needed = |WorkLimit { settings, .. }: &&WorkLimit| {
             let has_places = settings.concurrent.is_some_and(|places| places > 0);
             !(has_places
-                && ancestors.as_ref().is_some_and(|it| it.may_block_undoing(&settings.name)))
+                && ancestors.as_ref().is_some_and(|it| it.may_block_compensation(&settings.name)))
         };
         let counters: Vec<_> =
             limits.matching(kind, &name).filter(is_needed).map(counter).collect();

@@ -66,7 +66,7 @@ pub(crate) struct HubMeter {
     held: Gauge,
     /// By the values of the labels `name` and `error`.
     held_by_error: Mutex<BTreeMap<[String; 2], Gauge>>,
-    longest_undoing: Gauge,
+    longest_compensation: Gauge,
     longest_retry: Gauge,
     schedules_with_gaps: Gauge,
     /// Metric handles for each kind of work.
@@ -143,7 +143,7 @@ impl HubMeter {
             harmful: Mutex::default(),
             overdue: gauge!(names::OVERDUE_ACTIVITIES, "hub" => hub.clone()),
             dropped_activities: counter!(names::ACTIVITIES_DROPPED, "hub" => hub.clone()),
-            longest_undoing: gauge!(names::LONGEST_UNDOING, "hub" => hub.clone()),
+            longest_compensation: gauge!(names::LONGEST_COMPENSATION, "hub" => hub.clone()),
             longest_retry: gauge!(names::LONGEST_RETRY, "hub" => hub.clone()),
             held: gauge!(names::HELD_ORCHESTRATIONS, "hub" => hub.clone()),
             held_by_error: Mutex::default(),
@@ -223,7 +223,7 @@ impl HubMeter {
         self.silent_streams.set(load.silent_streams as f64);
         self.set_harmful(&load.harmful);
         self.overdue.set(load.overdue as f64);
-        self.longest_undoing.set(seconds(load.longest_undoing));
+        self.longest_compensation.set(seconds(load.longest_compensation));
         self.longest_retry.set(seconds(load.longest_retry));
         self.set_held(load.held, &load.hold_groups);
         self.schedules_with_gaps.set(load.schedules_with_gaps as f64);

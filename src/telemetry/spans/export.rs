@@ -282,8 +282,8 @@ mod tests {
 
     #[test]
     fn invalid_headers_are_reported_without_their_values() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("headers");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("headers");
         std::fs::write(&path, "# keys\n\nAuthorization: Bearer a:b\nx-tenant:  one \n").unwrap();
         let read = read_headers(&path).unwrap();
         let read: Vec<_> = read.iter().map(|(n, v)| (n.as_str(), v.to_str().unwrap())).collect();
@@ -291,6 +291,8 @@ mod tests {
         std::fs::write(&path, "ok: yes\n\nsecret\n").unwrap();
         let wrong = read_headers(&path).unwrap_err();
         assert!(wrong.contains("line 3") && !wrong.contains("secret"), "{wrong}");
-        assert!(read_headers(&folder.path().join("none")).unwrap_err().contains("cannot be read"));
+        assert!(
+            read_headers(&directory.path().join("none")).unwrap_err().contains("cannot be read")
+        );
     }
 }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use durahub_proto::peer::StatusResponse;
 
 use crate::links::Links;
-pub use crate::platform::copy_folder;
+pub use crate::platform::copy_directory;
 use crate::server::{Addresses, ServerOptions};
 use crate::{Client, TestServer};
 
 /// Time limit of a start, a stop or a leader transfer, for a debug build on two busy cores.
 pub const CLUSTER_LIMIT: Duration = Duration::from_secs(60);
 
-/// `log_errors` needs the leaders of all terms, including those of groups with one voter. The tests of copied data folders
+/// `log_errors` needs the leaders of all terms, including those of groups with one voter. The tests of copied data directories
 /// need the recorded starts.
 const LOG_LEVEL: &str =
     "info,durahub_cluster::raft::group=debug,durahub_cluster::node::registration=debug";
@@ -139,14 +139,14 @@ impl Cluster {
         self.set_members(first);
     }
 
-    /// Adds a process with a copy of the data folder of another one. The copy has its own addresses.
+    /// Adds a process with a copy of the data directory of another one. The copy has its own addresses.
     pub async fn add_copy(&mut self, id: u64, of: u64) {
         self.add_node(id).await;
-        copy_folder(&self.data(of), &self.data(id));
+        copy_directory(&self.data(of), &self.data(id));
         self.options_mut(id).args = self.node(of).options().args.clone();
     }
 
-    /// Gives all members new addresses. Their data folders stay.
+    /// Gives all members new addresses. Their data directories stay.
     pub async fn move_members(&mut self) {
         for id in 1..=self.options.members {
             self.node_mut(id).addresses = Addresses::free();
@@ -237,7 +237,7 @@ impl Cluster {
         (self.wait_for_end(id).await.code(), self.node(id).log())
     }
 
-    /// Lets a node create a cluster of its own in its data folder, and stops the node.
+    /// Lets a node create a cluster of its own in its data directory, and stops the node.
     pub async fn create_own_cluster(&mut self, id: u64) {
         let alone = vec!["--node-id".to_owned(), id.to_string()];
         let args = std::mem::replace(&mut self.options_mut(id).args, alone);
@@ -274,7 +274,7 @@ impl Drop for Cluster {
             for (id, node) in &mut self.nodes {
                 eprintln!(
                     "data and logs of node {id} are kept in {}",
-                    node.keep_folder().display()
+                    node.keep_directory().display()
                 );
             }
         }

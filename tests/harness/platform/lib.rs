@@ -34,8 +34,8 @@ pub fn signal(process: u32, name: &str) {
     assert!(is_sent, "could not send Ctrl-Break: {}", std::io::Error::last_os_error());
 }
 
-/// Copies a data folder that no process uses.
-pub fn copy_folder(from: &Path, to: &Path) {
+/// Copies a data directory that no process uses.
+pub fn copy_directory(from: &Path, to: &Path) {
     let copied = match cfg!(windows) {
         true => Command::new("xcopy").args([from, to]).args(["/e", "/i", "/q"]).status(),
         false => Command::new("cp").arg("-r").args([from, to]).status(),

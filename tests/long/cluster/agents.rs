@@ -8,7 +8,7 @@ use harness::wait::until_time;
 use harness::{Client, History, Program, WorkerOptions};
 
 use super::command_sets::wait_for_confirmed_set;
-use super::undoings::expect;
+use super::compensations::expect;
 
 const HTTP_CHILD: &str = "BuiltIn__HttpPollOrchestrator";
 const SOURCE_TAG: &str = "MS_DurableFunctions_SourceInstanceId";

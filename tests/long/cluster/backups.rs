@@ -216,8 +216,8 @@ async fn empty_cluster_at_the_same_addresses_keeps_the_backups_of_the_lost_one()
         Cluster::prepare(ClusterOptions { partitions: 1, ..Default::default() }).await;
     let location = tempfile::tempdir().unwrap();
     let complete_backups = || {
-        let folders = location.path().read_dir().unwrap().map(|it| it.unwrap().path());
-        folders.filter(|it| it.join("SHA256SUMS").exists()).collect::<BTreeSet<_>>()
+        let directories = location.path().read_dir().unwrap().map(|it| it.unwrap().path());
+        directories.filter(|it| it.join("SHA256SUMS").exists()).collect::<BTreeSet<_>>()
     };
     let to = format!("--backup-to={}", location.path().display());
     cluster.add_args(&[&to, "--backup-every=1s", "--backup-keep=2"]);

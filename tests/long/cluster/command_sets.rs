@@ -74,7 +74,7 @@ async fn restored_cluster_has_the_baseline_without_its_third_node() {
         Cluster::prepare(ClusterOptions { partitions: 3, ..Default::default() }).await;
     for id in 1..=2 {
         let node = cluster.node(id);
-        node.unpack("tests/server/data_folder/formats/backup-b829a50e.tar.gz");
+        node.unpack("tests/server/data_directory/formats/backup-b829a50e.tar.gz");
         let backups = node.data_dir().with_file_name("backups");
         let backup = backups.read_dir().unwrap().next().unwrap().unwrap().path();
         let mut restore = Command::new(harness::binary());

@@ -1,25 +1,25 @@
-//! Copied data folders are refused, unless they get a cluster id of their own. Nodes can move to new addresses.
+//! Copied data directories are refused, unless they get a cluster id of their own. Nodes can move to new addresses.
 
 use std::process::Command;
 use std::time::Duration;
 
 use durahub_proto::peer::StatusResponse;
 use harness::binary;
-use harness::nodes::{Cluster, ClusterOptions, copy_folder};
+use harness::nodes::{Cluster, ClusterOptions, copy_directory};
 use harness::wait::output;
 
-/// Exit code of a node whose data folder must not be used.
+/// Exit code of a node whose data directory must not be used.
 const REFUSED: Option<i32> = Some(78);
 
-/// Node 3 gets an older copy of its data folder. Together with node 2, which was down, it would form a quorum that lacks
+/// Node 3 gets an older copy of its data directory. Together with node 2, which was down, it would form a quorum that lacks
 /// acknowledged work.
 #[tokio::test(flavor = "multi_thread")]
-async fn older_copy_of_one_data_folder_is_refused() {
+async fn older_copy_of_one_data_directory_is_refused() {
     let mut cluster = Cluster::start().await;
     cluster.wait_for_recorded_start(3, 1, 2).await;
     cluster.kill9(3);
     let older = cluster.data(3).with_extension("older");
-    copy_folder(&cluster.data(3), &older);
+    copy_directory(&cluster.data(3), &older);
     cluster.restart(3).await;
     cluster.wait_for_recorded_start(3, 2, 2).await;
 

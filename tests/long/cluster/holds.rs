@@ -6,7 +6,7 @@ use harness::server::previous_binary;
 use harness::wait::until_time;
 use harness::{Program, WorkerOptions};
 
-use super::undoings::{count, expect};
+use super::compensations::{count, expect};
 
 /// The input of `Plan` is the type of its error. `Loop` continues as new once, and then waits for an event.
 fn program() -> Program {

@@ -3,7 +3,7 @@
 //! - [`kills`]: `kill -9` of any node and of leaders, pauses, a lost majority;
 //! - [`cuts`]: links between nodes that deliver nothing, in one direction or both;
 //! - [`clocks`]: a node with a wrong clock;
-//! - [`copies`]: copied data folders, and nodes at new addresses;
+//! - [`copies`]: copied data directories, and nodes at new addresses;
 //! - [`changes`]: rolling restarts, nodes that join, leave and are replaced;
 //! - [`command_sets`]: the behaviour of a cluster while a member is missing, or has the previous version;
 //! - [`event_order`]: unread events at continue-as-new, during an upgrade;
@@ -39,6 +39,7 @@ mod changes;
 #[cfg(target_os = "linux")]
 mod clocks;
 mod command_sets;
+mod compensations;
 #[cfg(target_os = "linux")]
 mod continuous_backups;
 mod copies;
@@ -63,7 +64,6 @@ mod repartition;
 mod retention;
 mod retries;
 mod runbook;
-mod undoings;
 mod upgrade;
 
 /// A number from an environment variable.

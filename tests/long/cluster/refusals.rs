@@ -1,21 +1,21 @@
-//! Nodes that may not join: reused ids, lost data folders, and data folders of other clusters.
+//! Nodes that may not join: reused ids, lost data directories, and data directories of other clusters.
 
 use durahub_proto::wire;
 use tonic::Code;
 
 use harness::WorkerOptions;
-use harness::nodes::{Cluster, ClusterOptions, copy_folder};
+use harness::nodes::{Cluster, ClusterOptions, copy_directory};
 use harness::wait::within;
 
 /// Exit code of a node that was removed from its cluster.
 const REMOVED: i32 = 78;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
+async fn used_ids_lost_directories_and_directories_of_other_clusters_are_refused() {
     let mut cluster = Cluster::start_balanced().await;
     cluster.client(1).start("a1", "Greet", "").await;
 
-    // An empty data folder: the node no longer knows its votes.
+    // An empty data directory: the node no longer knows its votes.
     cluster.kill9(3);
     let kept = cluster.data(3).with_extension("kept");
     std::fs::rename(cluster.data(3), &kept).unwrap();
@@ -24,23 +24,23 @@ async fn used_ids_lost_folders_and_folders_of_other_clusters_are_refused() {
     assert!(log.contains("node 3 was in the cluster before with another data directory"), "{log}");
     assert!(!cluster.data(3).exists(), "the refused node created a data folder");
 
-    // The data folder of another cluster, which the node has created alone.
+    // The data directory of another cluster, which the node has created alone.
     cluster.create_own_cluster(3).await;
     let (code, log) = cluster.start_refused(3).await;
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("belongs to cluster"), "{log}");
     std::fs::remove_dir_all(cluster.data(3)).unwrap();
 
-    // The data folder of another node of the same cluster.
+    // The data directory of another node of the same cluster.
     cluster.kill9(2);
-    copy_folder(&cluster.data(2), &cluster.data(3));
+    copy_directory(&cluster.data(2), &cluster.data(3));
     let (code, log) = cluster.start_refused(3).await;
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("belongs to node 2, not to node 3"), "{log}");
     std::fs::remove_dir_all(cluster.data(3)).unwrap();
     cluster.restart(2).await;
 
-    // With its own data folder the node may join again.
+    // With its own data directory the node may join again.
     std::fs::rename(&kept, cluster.data(3)).unwrap();
     cluster.restart(3).await;
     cluster.wait_until_balanced(3).await;
@@ -103,10 +103,10 @@ async fn remove_with_open_calls(cluster: &mut Cluster, id: u64) {
     cluster.terminate(id).await;
 }
 
-/// Two of five members have connected, and the cluster has no metadata yet. The lost data folder may already contain
+/// Two of five members have connected, and the cluster has no metadata yet. The lost data directory may already contain
 /// a vote.
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_lost_before_the_cluster_has_metadata_is_refused() {
+async fn directory_lost_before_the_cluster_has_metadata_is_refused() {
     let mut cluster =
         Cluster::prepare(ClusterOptions { members: 5, ..ClusterOptions::default() }).await;
     cluster.launch(1);
@@ -119,7 +119,7 @@ async fn folder_lost_before_the_cluster_has_metadata_is_refused() {
     assert_eq!(code, Some(1), "{log}");
     assert!(log.contains("node 2 was in the cluster before with another data directory"), "{log}");
 
-    // With its data folder the node is one of three running members, which are a majority.
+    // With its data directory the node is one of three running members, which are a majority.
     std::fs::rename(&kept, cluster.data(2)).unwrap();
     cluster.launch(2);
     cluster.launch(3);

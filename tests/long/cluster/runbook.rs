@@ -14,7 +14,7 @@ pub(crate) fn runbook(heading: &str, variables: &[(&str, &str)]) -> Output {
     runbook_in(programs.path(), heading, variables)
 }
 
-/// Like [`runbook`], but the folder `programs` replaces `/usr/local/bin`.
+/// Like [`runbook`], but the directory `programs` replaces `/usr/local/bin`.
 pub(crate) fn runbook_in(programs: &Path, heading: &str, variables: &[(&str, &str)]) -> Output {
     let text = concat!(
         include_str!("../../../docs/backups.md"),

@@ -23,7 +23,7 @@ touch \"$0.request\"
 while [ -e \"$0.request\" ]; do sleep 0.05; done
 ";
 
-/// The folder that replaces `/usr/local/bin` on the machine of a node.
+/// The directory that replaces `/usr/local/bin` on the machine of a node.
 fn programs(cluster: &Cluster, id: u64) -> PathBuf {
     cluster.data(id).with_extension("bin")
 }

@@ -1,6 +1,6 @@
 //! Real servers with `storage.cold_rows`, and with files of some kilobytes.
 //!
-//! - [`setting`]: turning it on and off, and the ways on which rows reach a new data folder;
+//! - [`setting`]: turning it on and off, and the ways on which rows reach a new data directory;
 //! - [`members`]: members that are dead or have not started yet;
 //! - [`compaction`]: what `cluster compact` promises;
 //! - [`model`]: random changes and kills;
@@ -111,7 +111,7 @@ fn compact(server: &TestServer, node: u64) {
 }
 
 fn cold_files(data: &Path) -> Vec<PathBuf> {
-    let children = |folder: PathBuf| folder.read_dir().into_iter().flatten();
+    let children = |directory: PathBuf| directory.read_dir().into_iter().flatten();
     let groups = children(data.join("cold")).map(|group| group.unwrap().path());
     groups.flat_map(children).map(|file| file.unwrap().path()).collect()
 }

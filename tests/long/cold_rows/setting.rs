@@ -1,4 +1,4 @@
-//! Turning the setting on and off, and the ways on which rows reach a new data folder.
+//! Turning the setting on and off, and the ways on which rows reach a new data directory.
 
 use harness::actions::start_child;
 use harness::server::previous_binary;

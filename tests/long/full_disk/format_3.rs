@@ -1,4 +1,4 @@
-//! A data folder of format 3 has one database for all partitions. It can be purged and converted on an almost full disk.
+//! A data directory of format 3 has one database for all partitions. It can be purged and converted on an almost full disk.
 //!
 //! Commit 4f2e7ca has written the archives beside this file. With its program, this command writes them again:
 //!
@@ -17,9 +17,9 @@ use harness::wait::{output_time, until_time};
 use harness::{Program, WorkerOptions, project};
 
 const DISK_MIB: u64 = 600;
-/// A folder that has filled its disk.
+/// A directory that has filled its disk.
 const FULL: &str = "tests/long/full_disk/full-4f2e7ca.tar.xz";
-/// A folder with 3,000 instances, all in the task hub `rest`.
+/// A directory with 3,000 instances, all in the task hub `rest`.
 const SMALL: &str = "tests/long/full_disk/small-4f2e7ca.tar.xz";
 
 /// Runs `tar` on the disk of the node.
@@ -31,7 +31,7 @@ fn tar(nodes: &Nodes, mode: &str, archive: &str) {
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
 }
 
-/// A node with a stored data folder. It has not started yet.
+/// A node with a stored data directory. It has not started yet.
 async fn unpack(archive: &str) -> Nodes {
     let nodes = Nodes::prepare(1, DISK_MIB).await;
     tar(&nodes, "--extract", archive);
@@ -66,7 +66,7 @@ async fn write_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_that_has_filled_its_disk_can_be_purged() {
+async fn directory_that_has_filled_its_disk_can_be_purged() {
     let mut nodes = unpack(FULL).await;
     assert!(nodes.percent_used() >= 85);
     nodes.cluster.restart(1).await;

@@ -143,21 +143,22 @@ async fn server_exits_when_its_files_cannot_grow() {
 /// A small file system in its own mount namespace. It disappears when its process ends.
 struct SmallDisk {
     process: Child,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl SmallDisk {
     fn mount(bytes: u64) -> SmallDisk {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let script =
             r#"mount -t tmpfs -o size="$1" none "$2" && touch "$2/mounted" && exec sleep 3600"#;
         let process = Command::new("unshare")
             .args(["--user", "--map-root-user", "--mount", "sh", "-c", script, "sh"])
-            .args([&bytes.to_string(), folder.path().to_str().unwrap()])
+            .args([&bytes.to_string(), directory.path().to_str().unwrap()])
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn();
-        let mut disk = SmallDisk { process: process.expect("the program unshare exists"), folder };
+        let mut disk =
+            SmallDisk { process: process.expect("the program unshare exists"), directory };
         let ended =
             blocking(until("the small file system is mounted, or the mount has failed", || {
                 let ended = disk.process.try_wait().unwrap();
@@ -176,7 +177,7 @@ impl SmallDisk {
     }
 
     fn path(&self, file: &str) -> String {
-        self.folder.path().join(file).to_str().unwrap().to_owned()
+        self.directory.path().join(file).to_str().unwrap().to_owned()
     }
 
     /// The path under which this process reaches a file in the namespace.
@@ -184,7 +185,7 @@ impl SmallDisk {
         format!("/proc/{}/root{}", self.process.id(), self.path(file))
     }
 
-    /// The disk space of a file or a folder. Files may disappear during the measurement.
+    /// The disk space of a file or a directory. Files may disappear during the measurement.
     fn used_bytes(&self, file: &str) -> u64 {
         let output = Command::new("du").args(["-sk", &self.outside_path(file)]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -199,9 +200,9 @@ impl SmallDisk {
             .into()
     }
 
-    /// The beginning of a command line that runs a server with its data folder on this file system.
+    /// The beginning of a command line that runs a server with its data directory on this file system.
     fn host(&self) -> Vec<String> {
-        // The data folder of the server, its fourth word, becomes a link.
+        // The data directory of the server, its fourth word, becomes a link.
         let linked = format!(r#"[ -e "$4" ] || ln -s "{}" "$4"; exec "$@""#, self.path("data"));
         assert!(self.inside(&["mkdir", &self.path("data")]));
         [self.enter(), ["sh", "-c", &linked, "sh"].map(String::from).into()].concat()
@@ -223,7 +224,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Starts a server whose data folder is on the small file system.
+/// Starts a server whose data directory is on the small file system.
 async fn on_small_disk(disk: &SmallDisk, options: ServerOptions) -> TestServer {
     let server = TestServer::start_with(ServerOptions { within: disk.host(), ..options }).await;
     assert!(!Path::new(&disk.path("data")).exists(), "the data folder must be in the namespace");

@@ -146,7 +146,7 @@ impl Nodes {
         logs
     }
 
-    /// The largest size of a data folder without its reserve, in percent of the disk.
+    /// The largest size of a data directory without its reserve, in percent of the disk.
     pub(super) fn percent_used(&self) -> u64 {
         let bytes = |disk: &SmallDisk| disk.used_bytes("data") - disk.used_bytes("data/reserve");
         self.disks.iter().map(bytes).max().unwrap() * 100 / self.disk_bytes
@@ -176,7 +176,7 @@ impl Nodes {
         self.leave_free_on(1, mib);
     }
 
-    /// Resizes a file beside the data folder of a node, so that this many MiB are free.
+    /// Resizes a file beside the data directory of a node, so that this many MiB are free.
     pub(super) fn leave_free_on(&self, id: usize, mib: u64) {
         let disk = &self.disks[id - 1];
         let ballast = disk.path("ballast");
@@ -245,7 +245,7 @@ impl Nodes {
 const SMALL_DATABASE: u64 = 18 << 20;
 
 /// The request for an instance whose input the server cannot compress. All inputs of one size are equal, so that an archive of
-/// the data folder is small.
+/// the data directory is small.
 pub(super) fn start(payload_bytes: usize) -> wire::CreateInstanceRequest {
     let input = Some(harness::noise("input", payload_bytes).into());
     wire::CreateInstanceRequest { name: "End".into(), input, ..Default::default() }

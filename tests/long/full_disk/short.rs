@@ -273,8 +273,8 @@ async fn timers_wait_for_free_disk_space() {
 /// file system.
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_watermarks_can_be_reloaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("durahub.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("durahub.toml");
     std::fs::write(&file, "[storage]\nlow_free = '1024GiB'\ncritical_free = 0\n").unwrap();
     let args = vec!["--config".to_owned(), file.display().to_string()];
     let server = TestServer::start_with(ServerOptions { args, ..Default::default() }).await;

@@ -72,8 +72,8 @@ async fn leader_ends_a_snapshot_whose_log_fills_its_disk() {
     let ids = nodes.start_instances(30).await;
     nodes.shorten_logs();
 
-    let folder = tempfile::tempdir().unwrap();
-    let pause_file = folder.path().join("paused");
+    let directory = tempfile::tempdir().unwrap();
+    let pause_file = directory.path().join("paused");
     let library = crate::preload::compile("full_disk/interrupt.c");
     nodes.cluster.options_mut(3).env.extend([
         ("LD_PRELOAD".into(), library.display().to_string()),

@@ -50,9 +50,9 @@ fn format_of(server: &TestServer) -> Value {
     serde_json::from_slice::<Value>(&identity).unwrap()["format"].take()
 }
 
-/// Commit 5aba2fea has no search index. It has written this folder for `durahub bench orders --instances=600 --payload=10`.
+/// Commit 5aba2fea has no search index. It has written this directory for `durahub bench orders --instances=600 --payload=10`.
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_of_format_4_is_indexed_when_the_disk_has_space() {
+async fn directory_of_format_4_is_indexed_when_the_disk_has_space() {
     let mut server = TestServer::prepare(Default::default());
     server.unpack("tests/long/large_data/orders-5aba2fea.tar.xz");
     server.options_mut().args = vec!["--partitions=1".into(), "--storage-low-free=1024GiB".into()];

@@ -1,7 +1,7 @@
 //! The power fails under load, with the real sled. The node must start again, and have every acknowledged call (S1).
 //!
-//! `power_failure/disk.c` drops the unsynced writes. `DURAHUB_POWER_FOLDERS` is the number of data folders of each test.
-//! Each folder goes through six power failures.
+//! `power_failure/disk.c` drops the unsynced writes. `DURAHUB_POWER_FOLDERS` is the number of data directories of each test.
+//! Each directory goes through six power failures.
 
 #![cfg(target_os = "linux")]
 
@@ -16,7 +16,7 @@ use harness::{Client, Program, TestServer, WorkerOptions};
 const POWER_FAILURE: i32 = 99;
 /// Each client starts instances with inputs of its own size, in bytes.
 const INPUT_BYTES: [usize; 8] = [100, 100, 3000, 20_000, 500_000, 500_000, 500_000, 500_000];
-/// Each folder sees these moments and losses. `disk.c` explains them.
+/// Each directory sees these moments and losses. `disk.c` explains them.
 const FAILURES: [(&str, &str); 6] = [
     ("reuse", "growth"),
     ("write", "all"),
@@ -34,7 +34,7 @@ const COLD_FAILURES: [(&str, &str); 6] = [
     ("commit", "all"),
 ];
 
-/// What happens to one data folder.
+/// What happens to one data directory.
 #[derive(Clone, Copy, Default)]
 struct Scenario<'a> {
     /// The end of all ids.
@@ -43,7 +43,7 @@ struct Scenario<'a> {
     move_bytes: Option<u64>,
 }
 
-fn folders(default: u64) -> u64 {
+fn directories(default: u64) -> u64 {
     std::env::var("DURAHUB_POWER_FOLDERS").map_or(default, |text| text.parse().unwrap())
 }
 
@@ -100,14 +100,14 @@ async fn load_until_the_power_fails(
     clients.join_all().await.concat()
 }
 
-/// Replaces the data folder by the one that `names.h` has built.
+/// Replaces the data directory by the one that `names.h` has built.
 fn lose_unsynced_names(data: &Path, names: &Path) {
     std::fs::remove_dir_all(data).unwrap();
     std::fs::rename(names.join("data"), data).unwrap();
     std::fs::remove_dir_all(names).unwrap();
 }
 
-async fn check_folder(library: &Path, seed: u64, scenario: Scenario<'_>) -> TestServer {
+async fn check_directory(library: &Path, seed: u64, scenario: Scenario<'_>) -> TestServer {
     let (has_cold_rows, mut random) =
         (scenario.move_bytes.is_some(), fastrand::Rng::with_seed(seed));
     let args = vec!["--partitions=2".to_owned(), "--max-instance-id-length=1000".to_owned()];
@@ -171,8 +171,8 @@ async fn check_folder(library: &Path, seed: u64, scenario: Scenario<'_>) -> Test
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
     let library = crate::preload::compile("power_failure/disk.c");
-    for seed in 0..folders(6) {
-        check_folder(&library, seed, Scenario::default()).await;
+    for seed in 0..directories(6) {
+        check_directory(&library, seed, Scenario::default()).await;
     }
 }
 
@@ -181,9 +181,9 @@ async fn node_starts_with_all_acknowledged_calls_after_each_power_failure() {
 async fn instances_with_long_ids_survive_each_power_failure() {
     let library = crate::preload::compile("power_failure/disk.c");
     let (suffix, mut blobs) = ("注".repeat(250), 0);
-    for seed in 0..folders(2) {
+    for seed in 0..directories(2) {
         let scenario = Scenario { suffix: &suffix, ..Scenario::default() };
-        let server = check_folder(&library, seed, scenario).await;
+        let server = check_directory(&library, seed, scenario).await;
         let shards = server.data_dir().join("sled").read_dir().unwrap();
         let files = shards.filter_map(|shard| shard.unwrap().path().join("blobs").read_dir().ok());
         blobs += files.flatten().count();
@@ -194,10 +194,10 @@ async fn instances_with_long_ids_survive_each_power_failure() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cold_rows_survive_the_loss_of_unsynced_names() {
     let library = crate::preload::compile("power_failure/disk.c");
-    for seed in 0..folders(1) {
+    for seed in 0..directories(1) {
         let move_bytes = Some(if seed.is_multiple_of(2) { 1 << 20 } else { 64 << 10 });
         let scenario = Scenario { move_bytes, ..Scenario::default() };
-        let server = check_folder(&library, seed, scenario).await;
+        let server = check_directory(&library, seed, scenario).await;
         assert!(server.metric("durahub_store_cold_bytes").await > 0.0, "no row has moved");
     }
 }

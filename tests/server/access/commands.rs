@@ -44,7 +44,7 @@ async fn commands_send_credentials_and_report_missing_roles() {
     assert_eq!(secured.run(&remove, &[("DURAHUB_TOKEN", &token("watcher"))]).0, 6);
 
     // A client certificate in place of a token.
-    let pair = secured.ca.issue(secured.folder.path(), "cli", &[], "cert-reader");
+    let pair = secured.ca.issue(secured.directory.path(), "cli", &[], "cert-reader");
     let (cert, key) = (pair.cert.display().to_string(), pair.key.display().to_string());
     let shown = [("DURAHUB_CERT_FILE", cert.as_str()), ("DURAHUB_KEY_FILE", key.as_str())];
     assert_eq!(secured.run(&get, &shown).0, 0);
@@ -100,7 +100,7 @@ async fn commands_trust_the_authorities_of_the_machine() {
 
 #[tokio::test]
 async fn created_token_is_accepted() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let run = |line: &[&str]| {
         let mut command = std::process::Command::new(harness::binary());
         let output = output(command.args(line));
@@ -112,7 +112,7 @@ async fn created_token_is_accepted() {
     let token = printed.lines().find(|line| line.starts_with("durahub_")).unwrap();
     let entry = &printed[printed.find("[[token]]").unwrap()..];
     assert!(!entry.contains(token));
-    let path = folder.path().join("tokens.toml");
+    let path = directory.path().join("tokens.toml");
     std::fs::write(&path, entry).unwrap();
     let path = format!("--auth-tokens-file={}", path.display());
     let server = TestServer::start_with_args(&["--auth-mode=token", &path]).await;

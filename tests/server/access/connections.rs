@@ -192,8 +192,8 @@ async fn silent_connections_are_closed() {
     ignore = "slow, and needs the address 127.0.0.2"
 )]
 async fn connection_limit_can_be_reloaded() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("durahub.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("durahub.toml");
     std::fs::write(&path, "[limits]\nconnections_per_address = 2\n").unwrap();
     let server = TestServer::start_with_args(&["--config", path.to_str().unwrap()]).await;
     let _kept = flood("127.0.0.2", server.addresses.grpc, 10, &[]).await;

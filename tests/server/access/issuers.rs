@@ -38,11 +38,11 @@ async fn read(server: &TestServer, signer: &Signer, claims: Value) -> Result<(),
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_issuer_has_its_own_keys_and_grants() {
-    let (people, kubernetes, folder) =
+    let (people, kubernetes, directory) =
         (Signer::new("one"), Signer::new("one"), tempfile::tempdir().unwrap());
     let file = |name: &str, content: String| {
-        std::fs::write(folder.path().join(name), content).unwrap();
-        folder.path().join(name).display().to_string()
+        std::fs::write(directory.path().join(name), content).unwrap();
+        directory.path().join(name).display().to_string()
     };
     // The API server of Kubernetes has these two rules.
     let keys = key_set(&[&kubernetes]);

@@ -16,19 +16,19 @@ async fn get(client: &Client) -> Result<(), Status> {
 }
 
 pub(crate) async fn with_file(text: &str) -> (TestServer, tempfile::TempDir) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("durahub.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("durahub.toml");
     std::fs::write(&path, text).unwrap();
     let args = vec!["--config".to_owned(), path.display().to_string()];
     let options = ServerOptions { args, ..Default::default() };
-    (TestServer::start_with(options).await, folder)
+    (TestServer::start_with(options).await, directory)
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn rate_limit_sends_a_retry_hint_and_can_be_reloaded() {
     let text = "task_hubs = ['a', 'b']\n[limits]\nhub_calls_per_second = 5\n";
-    let (server, folder) = with_file(text).await;
+    let (server, directory) = with_file(text).await;
     let (a, b) = (server.client_in("a"), server.client_in("b"));
     let refused = wait::until("a call is refused", async || get(&a).await.err()).await;
     assert_eq!(refused.code(), Code::ResourceExhausted);
@@ -50,7 +50,7 @@ async fn rate_limit_sends_a_retry_hint_and_can_be_reloaded() {
     get(&a).await.unwrap();
 
     // The server reads the changed file without a restart or a signal.
-    let path = folder.path().join("durahub.toml");
+    let path = directory.path().join("durahub.toml");
     let text = "task_hubs = ['a', 'b']\nlog_level = 'info,h2=debug'\ncache_mb = 64\n";
     std::fs::write(&path, text).unwrap();
     wait::until("more calls at once are let in than before", async || {
@@ -75,7 +75,7 @@ async fn rate_limit_sends_a_retry_hint_and_can_be_reloaded() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn instance_limits_and_retention_can_be_reloaded() {
-    let (server, folder) = with_file("[limits]\nmax_payload_bytes = '1KiB'\n").await;
+    let (server, directory) = with_file("[limits]\nmax_payload_bytes = '1KiB'\n").await;
     let client = server.client();
     let program = Program::new().orchestrator("End", |_| vec![complete(1, "done")]);
     let _worker = program.run(&client, WorkerOptions::default());
@@ -92,7 +92,7 @@ async fn instance_limits_and_retention_can_be_reloaded() {
 
     let text = "[limits]\nmax_payload_bytes = '4KiB'\nmax_instance_id_length = 5\n\
         [retention]\ncompleted = '1s'\n";
-    std::fs::write(folder.path().join("durahub.toml"), text).unwrap();
+    std::fs::write(directory.path().join("durahub.toml"), text).unwrap();
     wait::until("retention removes the instance", async || client.get("kept").await.is_none())
         .await;
     client.rpc().start_instance(large("large")).await.unwrap();
@@ -314,7 +314,7 @@ async fn empty_node_stays_well_below_the_smallest_memory_budget() {
 )]
 async fn node_above_its_memory_budget_refuses_only_new_work() {
     let text = "cache_mb = 1024\n";
-    let (server, folder) = with_file(text).await;
+    let (server, directory) = with_file(text).await;
     let client = server.client();
     let start = |id: String, bytes: usize| {
         let mut rpc = client.rpc();
@@ -332,7 +332,7 @@ async fn node_above_its_memory_budget_refuses_only_new_work() {
     }
     let used = resident_mib(server.pid());
     assert!(used >= 80, "{used} MiB");
-    let path = folder.path().join("durahub.toml");
+    let path = directory.path().join("durahub.toml");
     std::fs::write(&path, format!("{text}memory_budget = '64MiB'\n")).unwrap();
     let number = Cell::new(0);
     let refused = async || {

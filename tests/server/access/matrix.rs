@@ -197,7 +197,7 @@ async fn each_role_may_make_exactly_its_calls_with_any_credentials() {
         let token = Some(secured.signer.token(&json!({ "role": [name, "x"], "sub": "someone" })));
         callers.push(Caller { kind: "jwt", name, channel: plain.clone(), token });
         let file = format!("client-{name}");
-        let pair = secured.ca.issue(secured.folder.path(), &file, &[], &format!("cert-{name}"));
+        let pair = secured.ca.issue(secured.directory.path(), &file, &[], &format!("cert-{name}"));
         let channel = secured.channel(Some(&pair));
         callers.push(Caller { kind: "certificate", name, channel, token: None });
     }

@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 /// A server with TLS and all authentication modes, with the certificates and tokens of its callers.
 pub(crate) struct SecuredServer {
     pub(crate) server: TestServer,
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) directory: tempfile::TempDir,
     /// Signs the certificates of the server and of clients.
     pub(crate) ca: Ca,
     pub(crate) ca_file: PathBuf,
@@ -49,11 +49,12 @@ impl SecuredServer {
     /// `a`; `root` is admin of all hubs; `watcher` is reader of all hubs; `nobody` has no role; `other` is admin of
     /// `b`. JSON Web Tokens get the same roles by the claim `role`, certificates by their common names.
     pub(crate) async fn start(more: &[&str]) -> SecuredServer {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
         let ca = Ca::new("clients and server");
         let ca_file = ca.write(&at("ca.pem"));
-        let server_pair = ca.issue(folder.path(), "server", &["localhost", "127.0.0.1"], "server");
+        let server_pair =
+            ca.issue(directory.path(), "server", &["localhost", "127.0.0.1"], "server");
         let signer = Signer::new("one");
         std::fs::write(at("keys.json"), key_set(&[&signer])).unwrap();
 
@@ -99,11 +100,11 @@ impl SecuredServer {
         let server =
             TestServer::start_with(ServerOptions { args, task_hubs, ..Default::default() });
         let server = server.await;
-        SecuredServer { server, folder, ca, ca_file, server_pair, signer, tokens }
+        SecuredServer { server, directory, ca, ca_file, server_pair, signer, tokens }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// The static token of that name.

@@ -247,8 +247,8 @@ async fn certificates_are_replaced_without_a_dropped_stream() {
 
     // The new certificate has another CA, so that a connection shows which certificate the server uses.
     let next = Ca::new("next");
-    let folder = secured.folder.path().to_owned();
-    let pair = next.issue(&folder, "next", &["localhost"], "server");
+    let directory = secured.directory.path().to_owned();
+    let pair = next.issue(&directory, "next", &["localhost"], "server");
     let Pair { cert, key } = secured.server_pair.clone();
     let old_ca = secured.ca_file.clone();
 
@@ -264,7 +264,7 @@ async fn certificates_are_replaced_without_a_dropped_stream() {
 
     std::fs::copy(&pair.cert, &cert).unwrap();
     std::fs::copy(&pair.key, &key).unwrap();
-    secured.ca_file = next.write(&folder.join("next-ca.pem"));
+    secured.ca_file = next.write(&directory.join("next-ca.pem"));
     wait::until("the new certificate is shown", async || is_certificate_trusted(&secured).await)
         .await;
     secured.ca_file = old_ca;
@@ -281,10 +281,10 @@ async fn certificates_are_replaced_without_a_dropped_stream() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn certificate_that_expires_soon_is_reported() {
     const DAY: Duration = Duration::from_secs(24 * 3600);
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (ca, hosts) = (Ca::new("nodes"), ["localhost"]);
-    let ca_file = ca.write(&folder.path().join("ca.pem"));
-    let Pair { cert, key } = ca.issue_for(10 * DAY + DAY / 2, folder.path(), "node", &hosts);
+    let ca_file = ca.write(&directory.path().join("ca.pem"));
+    let Pair { cert, key } = ca.issue_for(10 * DAY + DAY / 2, directory.path(), "node", &hosts);
     let args = [("cert", &cert), ("key", &key), ("ca", &ca_file)];
     let args = args.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
     let args = args.each_ref().map(String::as_str);
@@ -311,13 +311,13 @@ async fn certificate_that_expires_soon_is_reported() {
     };
     assert!((10.0..11.0).contains(&days_left().await));
 
-    let next = ca.issue_for(100 * DAY, folder.path(), "next", &hosts);
+    let next = ca.issue_for(100 * DAY, directory.path(), "next", &hosts);
     std::fs::rename(next.cert, &cert).unwrap();
     std::fs::rename(next.key, &key).unwrap();
     wait::until("the new expiry is reported", async || days_left().await > 99.0).await;
     assert_eq!(server.log().matches("expires in").count(), 1, "there is no other warning");
 
-    ca.issue_for(Duration::ZERO, folder.path(), "node", &hosts);
+    ca.issue_for(Duration::ZERO, directory.path(), "node", &hosts);
     let checked = check_config();
     assert!(checked.contains("a certificate in peer_tls.cert_file has expired"), "{checked}");
 }
@@ -352,8 +352,8 @@ async fn reload_does_not_restore_a_withdrawn_key() {
     const GRANTS: &str = "grants = ['claim.role:worker=contributor@default']\n";
     let (old, next) = (Signer::new("one"), Signer::new("two"));
     let issuer = Issuer::start(key_set(&[&old, &next])).await;
-    let folder = tempfile::tempdir().unwrap();
-    let grants = Pipe::new(folder.path().join("grants.toml"));
+    let directory = tempfile::tempdir().unwrap();
+    let grants = Pipe::new(directory.path().join("grants.toml"));
     let args = [
         "--auth-mode=jwt".to_owned(),
         format!("--auth-jwt-jwks-url={}", issuer.url),

@@ -51,7 +51,7 @@ async fn scaler_calls_need_the_reader_role() {
     assert!(stranger.iter().all(|code| *code == Code::Unauthenticated), "{stranger:?}");
 
     // KEDA authenticates with a client certificate.
-    let pair = secured.ca.issue(secured.folder.path(), "keda", &[], "cert-reader");
+    let pair = secured.ca.issue(secured.directory.path(), "keda", &[], "cert-reader");
     let mut keda = Rpc::new(secured.channel(Some(&pair)));
     assert_eq!(metric(&mut keda, object("a", "Activity", "5")).await.unwrap(), 0);
     let other = metric(&mut keda, object("b", "Activity", "5")).await.unwrap_err();

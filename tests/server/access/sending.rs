@@ -219,7 +219,7 @@ async fn unfinished_messages_of_many_connections_use_little_memory() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn request_that_holds_memory_without_progress_is_ended() {
     let limits = "cache_mb = 16\n[limits]\nrequest_bytes = '4MiB'\n";
-    let (server, folder) = with_file(&format!("{limits}request_time = '1h'\n")).await;
+    let (server, directory) = with_file(&format!("{limits}request_time = '1h'\n")).await;
     let connection = raw(&server).await;
     let silent = UnfinishedCall::of(&connection, "silent").await;
     until("the message has memory", async || metric(&server, "durahub_request_bytes").await >= 5e5)
@@ -230,7 +230,7 @@ async fn request_that_holds_memory_without_progress_is_ended() {
     assert!(metric(&server, "durahub_request_bytes").await > 5e5, "the request may take an hour");
 
     // The changed setting applies to new requests.
-    let path = folder.path().join("durahub.toml");
+    let path = directory.path().join("durahub.toml");
     std::fs::write(&path, format!("{limits}request_time = '1s'\n")).unwrap();
     until("the server reads its settings again", async || {
         server.log().contains("configuration reloaded")

@@ -158,7 +158,7 @@ async fn withdrawn_token_or_role_ends_only_its_own_streams() {
     let mut other = Worker::connect(&contributor, one_turn()).await;
     let waiting = tokio::spawn(wait(secured.client("reader"), "a"));
     // The grants of certificates are in a separate file.
-    let pair = secured.ca.issue(secured.folder.path(), "cert", &[], "cert-worker");
+    let pair = secured.ca.issue(secured.directory.path(), "cert", &[], "cert-worker");
     let certified = Client::over(secured.channel(Some(&pair))).in_hub("a");
     let mut certified = Worker::connect(&certified, one_turn()).await;
 

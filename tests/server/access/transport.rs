@@ -34,7 +34,7 @@ async fn one_port_accepts_tls_and_local_plaintext() {
     let other_ca = other.write(&secured.path("other-ca.pem"));
     let stranger = Client::over(channel(&secured.url(), Some(&other_ca), None));
     assert_eq!(stranger.rpc().hello(()).await.unwrap_err().code(), Code::Unavailable);
-    let pair = other.issue(secured.folder.path(), "other", &[], "cert-root");
+    let pair = other.issue(secured.directory.path(), "other", &[], "cert-root");
     let forged = Client::over(channel(&secured.url(), Some(&secured.ca_file), Some(&pair)));
     assert_ne!(forged.rpc().hello(()).await.unwrap_err().code(), Code::PermissionDenied);
     assert!(forged.with_token(token).rpc().hello(()).await.is_err());
@@ -69,11 +69,11 @@ async fn proxy_from(source: &'static str, server: &TestServer) -> String {
 #[cfg_attr(target_os = "macos", ignore = "needs the address 127.0.0.6")]
 async fn callers_behind_the_sidecar_of_istio_are_not_local() {
     let (open, secured) = (TestServer::start().await, SecuredServer::start(&[]).await);
-    let folder = open.data_dir().with_file_name("backups").display().to_string();
+    let directory = open.data_dir().with_file_name("backups").display().to_string();
     for (source, is_local) in [("127.0.0.6", false), ("127.0.0.1", true)] {
         let endpoint = format!("--endpoint={}", proxy_from(source, &open).await);
         run(&open, &["cluster", "status", &endpoint]).await.code(0);
-        run(&open, &["backup", "--to", &folder, &endpoint]).await.code(if is_local {
+        run(&open, &["backup", "--to", &directory, &endpoint]).await.code(if is_local {
             0
         } else {
             6
@@ -123,15 +123,15 @@ async fn wait_for_text(log: &Path, text: &str) -> String {
 }
 
 /// Starts a node that must not join, and waits until its log contains the reason.
-async fn refused_to_join(folder: &Path, args: &[String], reason: &str) {
-    let log = folder.join("joiner.log");
+async fn refused_to_join(directory: &Path, args: &[String], reason: &str) {
+    let log = directory.join("joiner.log");
     let file = std::fs::File::create(&log).unwrap();
     let any =
         ["--grpc-addr", "--http-addr", "--peer-addr"].map(|port| format!("{port}=127.0.0.1:0"));
     let mut joiner = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
         .args(["serve", "--log-format=json", "--log-level=debug", "--data-dir"])
-        .arg(folder.join(format!("data-{}", unique_name(args))))
+        .arg(directory.join(format!("data-{}", unique_name(args))))
         .args(any)
         .args(args)
         .stdin(Stdio::null())
@@ -144,7 +144,7 @@ async fn refused_to_join(folder: &Path, args: &[String], reason: &str) {
     assert!(!log_text.contains("\"listening\""), "{log_text}");
 }
 
-/// The name of a data folder, different for each list of arguments.
+/// The name of a data directory, different for each list of arguments.
 fn unique_name(args: &[String]) -> String {
     use std::hash::{DefaultHasher, Hash as _, Hasher as _};
     let mut hasher = DefaultHasher::new();
@@ -155,15 +155,15 @@ fn unique_name(args: &[String]) -> String {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn nodes_need_certificates_with_their_names() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
     let ca = Ca::new("nodes");
-    let ca_file = ca.write(&folder.join("ca.pem"));
-    let good = ca.issue(folder, "good", &["127.0.0.1"], "a node");
-    let wrong = ca.issue(folder, "wrong", &["node.elsewhere"], "another node");
+    let ca_file = ca.write(&directory.join("ca.pem"));
+    let good = ca.issue(directory, "good", &["127.0.0.1"], "a node");
+    let wrong = ca.issue(directory, "wrong", &["node.elsewhere"], "another node");
     let foreign_ca = Ca::new("foreign");
-    let foreign_file = foreign_ca.write(&folder.join("foreign.pem"));
-    let foreign = foreign_ca.issue(folder, "foreign", &["127.0.0.1"], "a node");
+    let foreign_file = foreign_ca.write(&directory.join("foreign.pem"));
+    let foreign = foreign_ca.issue(directory, "foreign", &["127.0.0.1"], "a node");
 
     let first = node(peer_args(&ca_file, &good)).await;
     let at = first.addresses.peer.to_string();
@@ -177,21 +177,21 @@ async fn nodes_need_certificates_with_their_names() {
     first.wait_for_log("may join this cluster as a node").await;
 
     // The joining node has a certificate of the right CA with a wrong name.
-    refused_to_join(folder, &join(peer_args(&ca_file, &wrong)), "node.elsewhere").await;
+    refused_to_join(directory, &join(peer_args(&ca_file, &wrong)), "node.elsewhere").await;
     first.wait_for_log("a peer was refused").await;
     // The joining node has a certificate of another CA, or trusts another CA.
-    refused_to_join(folder, &join(peer_args(&ca_file, &foreign)), "transport error").await;
+    refused_to_join(directory, &join(peer_args(&ca_file, &foreign)), "transport error").await;
     first.wait_for_log("UnknownIssuer").await;
-    refused_to_join(folder, &join(peer_args(&foreign_file, &foreign)), "certificate").await;
+    refused_to_join(directory, &join(peer_args(&foreign_file, &foreign)), "certificate").await;
     // The joining node uses no TLS.
     let plain = vec![format!("--join={at}")];
-    refused_to_join(folder, &plain, "no member lets this node join yet").await;
+    refused_to_join(directory, &plain, "no member lets this node join yet").await;
 
     // The member that the joining node calls has a certificate with a wrong name.
     let misnamed = node(peer_args(&ca_file, &wrong)).await;
     let mut args = peer_args(&ca_file, &good);
     args.push(format!("--join={}", misnamed.addresses.peer));
-    refused_to_join(folder, &args, "not valid for name").await;
+    refused_to_join(directory, &args, "not valid for name").await;
 
     // A caller without a certificate is neither a node nor an operator.
     let https = format!("https://{at}");
@@ -239,12 +239,12 @@ async fn nodes_need_certificates_with_their_names() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_nodes_may_share_one_certificate_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
     let ca = Ca::new("nodes");
-    let ca_file = ca.write(&folder.join("ca.pem"));
-    let good = ca.issue(folder, "good", &["peers.durahub"], "a node");
-    let wrong = ca.issue(folder, "wrong", &["127.0.0.1"], "another node");
+    let ca_file = ca.write(&directory.join("ca.pem"));
+    let good = ca.issue(directory, "good", &["peers.durahub"], "a node");
+    let wrong = ca.issue(directory, "wrong", &["127.0.0.1"], "another node");
     let args = |pair: &Pair, join: Option<&TestServer>| {
         let mut args = peer_args(&ca_file, pair);
         args.push("--peer-tls-name=peers.durahub".to_owned());
@@ -254,7 +254,7 @@ async fn all_nodes_may_share_one_certificate_name() {
     let first = node(args(&good, None)).await;
     let second = node(args(&good, Some(&first))).await;
     check_call(&second).await;
-    refused_to_join(folder, &args(&wrong, Some(&first)), "127.0.0.1").await;
+    refused_to_join(directory, &args(&wrong, Some(&first)), "127.0.0.1").await;
 }
 
 /// Checks that a call through this node reaches the leader of its partition.
@@ -274,8 +274,8 @@ async fn check_call(node: &TestServer) {
 
 #[tokio::test]
 async fn node_without_authentication_logs_a_warning() {
-    let folder = tempfile::tempdir().unwrap();
-    let log = folder.path().join("log");
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
     let file = std::fs::File::create(&log).unwrap();
     let mut open = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)

@@ -14,16 +14,16 @@ use source::Source;
 /// All `.rs` files of the project, as path from the root and text.
 fn files() -> Vec<(String, String)> {
     let root = harness::project("");
-    let mut folders: Vec<PathBuf> = ["src", "tests", "benches", "proto", "engine", "cluster"]
+    let mut directories: Vec<PathBuf> = ["src", "tests", "benches", "proto", "engine", "cluster"]
         .iter()
         .map(|f| root.join(f))
         .collect();
     let mut files = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().map(Result::unwrap) {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory).into_iter().flatten().map(Result::unwrap) {
             let path = entry.path();
             if path.is_dir() {
-                folders.extend((entry.file_name() != "target").then_some(path));
+                directories.extend((entry.file_name() != "target").then_some(path));
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let name = path.strip_prefix(&root).unwrap().to_str().unwrap().replace('\\', "/");
                 files.push((name, std::fs::read_to_string(&path).unwrap()));
@@ -78,7 +78,7 @@ fn every_file_is_tidy() {
         .iter()
         .flat_map(|(path, text)| tidy::violations(path, text, &Source::read(text)))
         .collect();
-    all.extend(tidy::folder_violations(&files));
+    all.extend(tidy::directory_violations(&files));
     assert_none(all);
 }
 
@@ -243,13 +243,13 @@ fn untidy_samples_are_found() {
         file("src/a/b.rs", ""),
         file("tests/x/y.rs", ""),
     ];
-    assert_eq!(tidy::folder_violations(&good), Vec::<String>::new());
+    assert_eq!(tidy::directory_violations(&good), Vec::<String>::new());
     let bad = [
         file("src/lib.rs", comment),
         file("src/a/mod.rs", "mod b;"),
         file("cluster/src/b/c.rs", ""),
     ];
-    assert_eq!(tidy::folder_violations(&bad).len(), 2);
+    assert_eq!(tidy::directory_violations(&bad).len(), 2);
 }
 
 #[test]

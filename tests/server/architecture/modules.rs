@@ -10,7 +10,7 @@ use crate::architecture::source::Source;
 pub(crate) struct ModuleRule {
     /// Name in messages. In `src/` also the name of the module.
     name: &'static str,
-    /// Files and folders (with a slash at the end), from the root of the project.
+    /// Files and directories (with a slash at the end), from the root of the project.
     paths: &'static [&'static str],
     /// Other modules of the same package that the files may import, besides `input`. `None` allows all.
     modules: Option<&'static [&'static str]>,
@@ -435,12 +435,12 @@ fn rule_for(path: &str) -> Option<&'static ModuleRule> {
     RULES.iter().max_by_key(length).filter(|rule| length(rule) > 0)
 }
 
-/// Files and folders (with a slash at the end) of the test modules that a file declares.
+/// Files and directories (with a slash at the end) of the test modules that a file declares.
 pub(crate) fn test_places(path: &str, source: &Source) -> Vec<String> {
     let heads = ["/mod.rs", "/lib.rs", "/main.rs"];
-    let folder = heads.iter().find_map(|head| path.strip_suffix(head));
-    let folder = folder.unwrap_or_else(|| path.trim_end_matches(".rs"));
-    let places = |name: &&str| [format!("{folder}/{name}.rs"), format!("{folder}/{name}/")];
+    let directory = heads.iter().find_map(|head| path.strip_suffix(head));
+    let directory = directory.unwrap_or_else(|| path.trim_end_matches(".rs"));
+    let places = |name: &&str| [format!("{directory}/{name}.rs"), format!("{directory}/{name}/")];
     source.test_modules().iter().flat_map(places).collect()
 }
 

@@ -97,22 +97,24 @@ fn only_pauses(body: &[Token]) -> bool {
     is_pause && rest.next() == Some("}")
 }
 
-/// Folders with source files that have no `mod.rs` or `lib.rs` with a module comment. `files` are pairs of path and text.
-pub(crate) fn folder_violations(files: &[(String, String)]) -> Vec<String> {
-    let mut folders: Vec<_> = files
+/// Directories with source files that have no `mod.rs` or `lib.rs` with a module comment. `files` are pairs of path and text.
+pub(crate) fn directory_violations(files: &[(String, String)]) -> Vec<String> {
+    let mut directories: Vec<_> = files
         .iter()
         .filter(|(path, _)| path.starts_with("src/") || path.contains("/src/"))
-        .filter_map(|(path, _)| path.rsplit_once('/').map(|(folder, _)| folder))
+        .filter_map(|(path, _)| path.rsplit_once('/').map(|(directory, _)| directory))
         .collect();
-    folders.sort_unstable();
-    folders.dedup();
-    let has_module_comment = |folder: &str| {
-        let heads = [format!("{folder}/mod.rs"), format!("{folder}/lib.rs")];
+    directories.sort_unstable();
+    directories.dedup();
+    let has_module_comment = |directory: &str| {
+        let heads = [format!("{directory}/mod.rs"), format!("{directory}/lib.rs")];
         files.iter().any(|(path, text)| heads.contains(path) && text.starts_with("//!"))
     };
-    folders
+    directories
         .iter()
-        .filter(|folder| !has_module_comment(folder))
-        .map(|folder| format!("{folder}/: needs a mod.rs that begins with a module comment (//!)"))
+        .filter(|directory| !has_module_comment(directory))
+        .map(|directory| {
+            format!("{directory}/: needs a mod.rs that begins with a module comment (//!)")
+        })
         .collect()
 }

@@ -17,8 +17,8 @@ pub(super) async fn back_up(server: &TestServer, to: &Path) -> PathBuf {
     stored.json()["backup"].as_str().unwrap().into()
 }
 
-pub(super) fn names(folder: &Path) -> Vec<String> {
-    let files = fs::read_dir(folder).into_iter().flatten();
+pub(super) fn names(directory: &Path) -> Vec<String> {
+    let files = fs::read_dir(directory).into_iter().flatten();
     let mut names: Vec<_> =
         files.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
@@ -29,16 +29,16 @@ pub(super) fn names(folder: &Path) -> Vec<String> {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn damaged_or_partial_backup_is_refused_and_leaves_no_data() {
     let server = TestServer::start_with_args(&["--partitions=1"]).await;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     server.client().start("a", "Greet", "\"Ann\"").await;
-    let backup = back_up(&server, &folder.path().join("new/backups")).await;
+    let backup = back_up(&server, &directory.path().join("new/backups")).await;
     if cfg!(target_os = "linux") {
         let check =
             output(Command::new("sha256sum").args(["--check", "SHA256SUMS"]).current_dir(&backup));
         assert!(check.status.success(), "{check:?}");
     }
 
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     let restore = ["restore", "--from", text(&backup), "--data-dir", text(&data)];
     let files = names(&backup);
     assert_eq!(files.len(), 4);
@@ -103,7 +103,7 @@ async fn first_start_restores_the_newest_complete_backup() {
 async fn retention_deletes_only_old_scheduled_backups_of_its_own_cluster() {
     let location = tempfile::tempdir().unwrap();
     let to = location.path().join("backups");
-    // A file in the place of the folder makes the first backups fail.
+    // A file in the place of the directory makes the first backups fail.
     fs::write(&to, "").unwrap();
     let args = ["--partitions=1", "--backup-to", text(&to), "--backup-every=1s", "--backup-keep=2"];
     let server = TestServer::start_with_args(&args).await;
@@ -158,8 +158,8 @@ async fn new_backup_is_the_newest_after_a_clock_was_ahead() {
 #[tokio::test]
 async fn a_choice_among_the_backups_of_several_clusters_gets_a_warning() {
     let (main, tenant) = (TestServer::start().await, TestServer::start().await);
-    let folder = tempfile::tempdir().unwrap();
-    let (location, data) = (folder.path().join("backups"), folder.path().join("data"));
+    let directory = tempfile::tempdir().unwrap();
+    let (location, data) = (directory.path().join("backups"), directory.path().join("data"));
     let verify =
         async |from: &Path| run(&main, &["backup", "verify", "--from", text(from)]).await.code(0);
     back_up(&main, &location).await;

@@ -263,7 +263,7 @@ async fn skipped_time_reaches_a_deadline_and_a_resume_warns_of_it() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn cancels_and_deadlines_continue_after_a_restore_into_other_partitions() {
-    let (server, folder) = (with_handlers(&[]).await, tempfile::tempdir().unwrap());
+    let (server, directory) = (with_handlers(&[]).await, tempfile::tempdir().unwrap());
     let (client, mut worker) = server.client_and_worker().await;
     client.start("parent", "Order", "").await;
     answer(&mut worker, "parent", vec![start_child(1, "child", "Pay", "")]).await;
@@ -275,7 +275,7 @@ async fn cancels_and_deadlines_continue_after_a_restore_into_other_partitions() 
     line(&server, "hub set default --frozen yes").await.code(0);
     // Both times pass, but a frozen task hub ends no instance.
     tokio::time::sleep(Duration::from_secs(6)).await;
-    let backup = back_up(&server, folder.path()).await;
+    let backup = back_up(&server, directory.path()).await;
 
     let args = [
         "--backup-restore-from",

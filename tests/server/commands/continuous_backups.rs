@@ -68,15 +68,15 @@ async fn instances(server: &TestServer) -> String {
     found
 }
 
-fn folders(location: &Path, part: &str) -> Vec<PathBuf> {
+fn directories(location: &Path, part: &str) -> Vec<PathBuf> {
     names(location).iter().filter(|it| it.contains(part)).map(|it| location.join(it)).collect()
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
-    let folder = tempfile::tempdir().unwrap();
-    let location = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let location = directory.path();
     let mut server = start(location, &[]).await;
     let worker = greeter(&server);
     server.client().start("a", "Greet", "\"Bob\"").await;
@@ -89,7 +89,7 @@ async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
     add_moment(&server, location, "c").await;
     server.kill9();
 
-    let [base] = &folders(location, "scheduled")[..] else {
+    let [base] = &directories(location, "scheduled")[..] else {
         panic!("a restart needs no full backup")
     };
     assert_eq!(restored(location, &[]).await, "bc");
@@ -112,11 +112,11 @@ async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
-    let folder = tempfile::tempdir().unwrap();
-    let server = start(folder.path(), &[]).await;
+    let directory = tempfile::tempdir().unwrap();
+    let server = start(directory.path(), &[]).await;
     let cuts = async || server.metric("durahub_backup_cut_seconds_count").await;
     until("two cuts are done", async || cuts().await >= 2.0).await;
-    let chain = &folders(folder.path(), "chain")[0];
+    let chain = &directories(directory.path(), "chain")[0];
     let (files, first) = (names(chain), cuts().await);
     until("three more cuts are done", async || cuts().await >= first + 3.0).await;
     assert_eq!(names(chain), files);
@@ -128,16 +128,16 @@ async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
     assert!(line(&server, "cluster status").await.out.contains("the newest restore point is "));
 
     // Nothing has changed since the last moment, so a manual backup is the newest state.
-    let manual = back_up(&server, folder.path()).await;
-    assert!(try_restore(folder.path(), &[]).await.1.code(0).out.contains(text(&manual)));
+    let manual = back_up(&server, directory.path()).await;
+    assert!(try_restore(directory.path(), &[]).await.1.code(0).out.contains(text(&manual)));
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs() {
-    let folder = tempfile::tempdir().unwrap();
-    let location = &folder.path().join("backups");
-    let (key, public_key) = new_key(folder.path(), "key");
+    let directory = tempfile::tempdir().unwrap();
+    let location = &directory.path().join("backups");
+    let (key, public_key) = new_key(directory.path(), "key");
     let mut server = start(location, &["--backup-encrypt-to", &public_key]).await;
     line(&server, "hub create orders").await.code(0);
     line(&server, "hub create mails").await.code(0);
@@ -145,7 +145,7 @@ async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs(
     add_moment(&server, location, "a").await;
     server.kill9();
 
-    for file in folders(&folders(location, "chain")[0], ".log") {
+    for file in directories(&directories(location, "chain")[0], ".log") {
         let content = fs::read(file).unwrap();
         let body = content.splitn(3, |byte| *byte == b'\n').nth(2);
         assert!(body.is_none_or(|body| body.starts_with(b"age-encryption.org")));
@@ -167,8 +167,8 @@ async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs(
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let location = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let location = directory.path();
     let mut server = start(location, &[]).await;
     let good = add_moment(&server, location, "a").await;
     add_moment(&server, location, "b").await;
@@ -180,7 +180,7 @@ async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap()
         .as_millis();
-    let files = folders(&folders(location, "chain")[0], ".log");
+    let files = directories(&directories(location, "chain")[0], ".log");
     let has_moment = |file: &PathBuf| {
         String::from_utf8_lossy(&fs::read(file).unwrap()).contains(&format!("\"millis\":{millis}"))
     };
@@ -218,11 +218,11 @@ async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn running_node_replaces_a_deleted_base() {
-    let folder = tempfile::tempdir().unwrap();
-    let location = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let location = directory.path();
     let server = start(location, &[]).await;
     add_moment(&server, location, "a").await;
-    fs::remove_dir_all(&folders(location, "scheduled")[0]).unwrap();
+    fs::remove_dir_all(&directories(location, "scheduled")[0]).unwrap();
     // The node looks after ten intervals.
     let has_new_base = async || server.log_lines("stored a scheduled backup").len() == 2;
     until("the base is replaced", has_new_base).await;
@@ -242,27 +242,27 @@ fn with_other_state_hash(file: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn copy_of_an_older_folder_begins_another_chain_and_a_restore_asks() {
-    let folder = tempfile::tempdir().unwrap();
-    let (location, copy) = (&folder.path().join("backups"), folder.path().join("copy"));
+async fn copy_of_an_older_directory_begins_another_chain_and_a_restore_asks() {
+    let directory = tempfile::tempdir().unwrap();
+    let (location, copy) = (&directory.path().join("backups"), directory.path().join("copy"));
     let mut server = start(location, &["--backup-keep=1"]).await;
     let early = add_moment(&server, location, "a").await;
     server.kill9();
-    harness::platform::copy_folder(&server.data_dir(), &copy);
+    harness::platform::copy_directory(&server.data_dir(), &copy);
     server.restart().await;
     add_moment(&server, location, "b").await;
     server.kill9();
-    let first = folders(location, "chain").remove(0);
+    let first = directories(location, "chain").remove(0);
 
     fs::remove_dir_all(server.data_dir()).unwrap();
-    harness::platform::copy_folder(&copy, &server.data_dir());
+    harness::platform::copy_directory(&copy, &server.data_dir());
     server.restart().await;
     server.wait_for_log("the log does not continue this chain").await;
     let late = add_moment(&server, location, "c").await;
     assert_eq!(server.metric("durahub_backup_gaps_total").await, 1.0);
     server.kill9();
 
-    let second = folders(location, "chain").into_iter().find(|it| *it != first).unwrap();
+    let second = directories(location, "chain").into_iter().find(|it| *it != first).unwrap();
     let [first_name, second_name] =
         [&first, &second].map(|it| it.file_name().unwrap().to_str().unwrap());
     try_restore(location, &[])
@@ -281,10 +281,10 @@ async fn copy_of_an_older_folder_begins_another_chain_and_a_restore_asks() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn retention_deletes_the_files_that_no_kept_backup_needs() {
-    let folder = tempfile::tempdir().unwrap();
-    let location = folder.path();
+    let directory = tempfile::tempdir().unwrap();
+    let location = directory.path();
     let mut server = start(location, &["--backup-every=2s", "--backup-keep=2"]).await;
-    let chain = folders(location, "chain").remove(0);
+    let chain = directories(location, "chain").remove(0);
     add_moment(&server, location, "a").await;
     until("the first file is deleted", async || !chain.join("0000000001.log").exists()).await;
     add_moment(&server, location, "b").await;
@@ -306,7 +306,7 @@ async fn retention_deletes_the_files_that_no_kept_backup_needs() {
 #[tokio::test]
 async fn archive_of_command_set_12_is_restored() {
     let holder = TestServer::prepare(ServerOptions::default());
-    holder.unpack("tests/server/data_folder/formats/continuous-12.tar.gz");
+    holder.unpack("tests/server/data_directory/formats/continuous-12.tar.gz");
     let location = holder.data_dir().with_file_name("backups");
     // The restore compares the state hashes of each moment, which cover every changed row.
     let (mut server, output) = try_restore(&location, &[]).await;

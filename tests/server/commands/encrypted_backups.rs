@@ -16,8 +16,8 @@ use super::{greeter, run};
 
 /// Writes a new secret key as `age-keygen` does. Returns the file and the public key.
 #[allow(deprecated, reason = "the `age-keygen` of most systems creates only X25519 keys")]
-pub(super) fn new_key(folder: &Path, name: &str) -> (PathBuf, String) {
-    let (file, key) = (folder.join(name), x25519::Identity::generate());
+pub(super) fn new_key(directory: &Path, name: &str) -> (PathBuf, String) {
+    let (file, key) = (directory.join(name), x25519::Identity::generate());
     let public = key.to_public().to_string();
     fs::write(&file, format!("# public key: {public}\n{}\n", key.to_string().expose_secret()))
         .unwrap();
@@ -27,15 +27,15 @@ pub(super) fn new_key(folder: &Path, name: &str) -> (PathBuf, String) {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn each_backup_of_the_node_is_encrypted_and_only_a_restore_needs_a_secret_key() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let [(_, first), (key, second), (wrong_key, wrong)] =
-        ["1", "2", "3"].map(|it| new_key(folder.path(), it));
-    let (scheduled, keys) = (folder.path().join("scheduled"), format!("{first}, {second}"));
+        ["1", "2", "3"].map(|it| new_key(directory.path(), it));
+    let (scheduled, keys) = (directory.path().join("scheduled"), format!("{first}, {second}"));
     let args = ["--partitions=2", "--backup-encrypt-to", &keys, "--backup-to", text(&scheduled)];
     let server = TestServer::start_with_args(&args).await;
     server.client().start("a", "Greet", "\"Ann\"").await;
     server.wait_for_log("stored a scheduled backup").await;
-    let backup = back_up(&server, &folder.path().join("manual")).await;
+    let backup = back_up(&server, &directory.path().join("manual")).await;
     for from in [&scheduled, backup.parent().unwrap()] {
         let list = run(&server, &["backup", "list", "--from", text(from), "--output=json"]).await;
         assert_eq!(list.code(0).json()[0]["encryptedFor"], json!([first, second]));
@@ -52,7 +52,7 @@ async fn each_backup_of_the_node_is_encrypted_and_only_a_restore_needs_a_secret_
         assert!(fs::read(backup.join(name)).unwrap().starts_with(b"age-encryption.org/v1\n"));
     }
 
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     let verify = ["backup", "verify", "--from", text(&backup)];
     let restore = ["restore", "--from", text(&backup), "--data-dir", text(&data)];
     let with_key = async |command: &[&str], file: &str| {
@@ -99,12 +99,12 @@ async fn each_backup_of_the_node_is_encrypted_and_only_a_restore_needs_a_secret_
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs sha256sum")]
 async fn the_flag_replaces_the_keys_of_the_node_and_shows_no_secret_key() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_, of_node) = new_key(folder.path(), "node");
+    let directory = tempfile::tempdir().unwrap();
+    let (_, of_node) = new_key(directory.path(), "node");
     let server =
         TestServer::start_with_args(&["--partitions=1", "--backup-encrypt-to", &of_node]).await;
     let (to, file, key) =
-        (folder.path().join("backups"), folder.path().join("key"), pq::Identity::generate());
+        (directory.path().join("backups"), directory.path().join("key"), pq::Identity::generate());
     let (secret, public) =
         (key.to_string().expose_secret().to_owned(), key.to_public().to_string());
     let store =

@@ -34,7 +34,7 @@ async fn raise(client: &Client, id: &str, headers: &[(&'static str, &str)]) -> R
 /// R10.9
 #[tokio::test]
 async fn an_event_with_a_key_counts_once_at_both_ports_and_after_a_restore_into_other_partitions() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let paid = |input: u32| {
         Request::new("POST /orchestrations/a/events/paid", json!({ "input": input })).key("k")
     };
@@ -49,7 +49,7 @@ async fn an_event_with_a_key_counts_once_at_both_ports_and_after_a_restore_into_
     repeat(&server).await;
     let call = Request::new("POST /entities/@e@1/calls/add", json!({})).key("k").wait(0);
     let queued = call.send(server.addresses.http).await;
-    back_up(&server, folder.path()).await;
+    back_up(&server, directory.path()).await;
 
     let args = vec!["--partitions=3".to_owned()];
     let mut restored =
@@ -60,7 +60,7 @@ async fn an_event_with_a_key_counts_once_at_both_ports_and_after_a_restore_into_
         &[
             "restore",
             "--from",
-            text(folder.path()),
+            text(directory.path()),
             "--data-dir",
             text(&data),
             "--repartition",

@@ -9,8 +9,8 @@ use harness::wait::until;
 use harness::{Program, TestServer, WorkerOptions};
 use serde_json::{Value, json};
 
+use super::compensation::with_rule;
 use super::repairs::page;
-use super::undoing::with_rule;
 use super::{line, request, rest};
 
 const SELLERS: i32 = 6;

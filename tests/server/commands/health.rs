@@ -23,12 +23,12 @@ async fn health_command_reports_the_state_of_a_node() {
     assert!(durahub(&["health", "--live", "--endpoint", &endpoint]).status.success());
 
     // A node that waits for the other members of its cluster is alive, but not ready.
-    let folder = tempfile::tempdir().unwrap();
-    let log = std::fs::File::create(folder.path().join("log")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let log = std::fs::File::create(directory.path().join("log")).unwrap();
     let http = harness::ports::free();
     let mut alone = tokio::process::Command::new(harness::binary())
         .kill_on_drop(true)
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .args(["--node-id=1", "--initial-cluster=1=127.0.0.1:1,2=127.0.0.1:2,3=127.0.0.1:3"])
         .args(["--grpc-addr=127.0.0.1:0", "--peer-addr=127.0.0.1:0"])
         .arg(format!("--http-addr={http}"))

@@ -93,7 +93,7 @@ async fn a_lock_and_a_waiting_or_delayed_operation_keep_a_state() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn expiry_waits_for_a_freeze_and_continues_after_a_restore_into_other_partitions() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let (_, mut worker) = server.client_and_worker().await;
     let ids = ["@account@a", "@chat@a", "@chat@b", "@chat@c"];
     touch(&server, &mut worker, &ids).await;
@@ -101,7 +101,7 @@ async fn expiry_waits_for_a_freeze_and_continues_after_a_restore_into_other_part
     line(&server, "hub retention default --entity chat --idle 1s").await.code(0);
     // A lower bound: without the freeze, the states would expire in this time.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    let backup = back_up(&server, folder.path()).await;
+    let backup = back_up(&server, directory.path()).await;
     let args = [
         "--backup-restore-from",
         text(&backup),

@@ -17,15 +17,15 @@ async fn with_variable(server: &TestServer, variable: &str, line: &str) -> Comma
     finish(command(server, &line.split(' ').collect::<Vec<_>>()).env(name, value)).await
 }
 
-/// Runs `durahub config check --changed` in a folder with these files.
+/// Runs `durahub config check --changed` in a directory with these files.
 async fn check_config(files: &[(&str, Vec<u8>)], arguments: &str) -> CommandOutput {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     files
         .iter()
-        .for_each(|(name, content)| std::fs::write(folder.path().join(name), content).unwrap());
+        .for_each(|(name, content)| std::fs::write(directory.path().join(name), content).unwrap());
     let mut check = tokio::process::Command::new(harness::binary());
     check.args(["config", "check", "--changed"]).args(arguments.split_whitespace());
-    finish(check.env_clear().current_dir(&folder).stdin(Stdio::null())).await
+    finish(check.env_clear().current_dir(&directory).stdin(Stdio::null())).await
 }
 
 #[tokio::test]
@@ -121,10 +121,10 @@ async fn a_person_at_a_terminal_is_asked_before_a_deletion() {
 
 #[tokio::test]
 async fn files_from_windows_give_the_same_result_as_clean_ones() {
-    let (folder, order) = (tempfile::tempdir().unwrap(), "{\"name\": \"Zoë\"}");
+    let (directory, order) = (tempfile::tempdir().unwrap(), "{\"name\": \"Zoë\"}");
     let file = |name: &str, content: Vec<u8>| {
-        std::fs::write(folder.path().join(name), content).unwrap();
-        folder.path().join(name).to_str().unwrap().to_owned()
+        std::fs::write(directory.path().join(name), content).unwrap();
+        directory.path().join(name).to_str().unwrap().to_owned()
     };
     let (token, sha256) = durahub::auth::new_token().unwrap();
     let entry = format!(
@@ -274,9 +274,9 @@ async fn no_log_line_and_no_output_passes_control_characters() {
     let has_control = |text: &str| {
         text.contains(['\u{1b}', '\u{7}', '\u{9b}', '\u{202e}']) || text.contains("\nfake")
     };
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for format in ["text", "json"] {
-        let (log, port) = (folder.path().join(format), harness::ports::free());
+        let (log, port) = (directory.path().join(format), harness::ports::free());
         let mut server = tokio::process::Command::new(harness::binary());
         server.args([
             "--ephemeral",
@@ -320,8 +320,8 @@ async fn no_log_line_and_no_output_passes_control_characters() {
 
 #[tokio::test]
 async fn mistakes_in_paths_of_windows_get_a_remedy() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
-    let file = folder.path().join("durahub.toml");
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let file = directory.path().join("durahub.toml");
     std::fs::write(&file, r#"data_dir = "C:\Users\me""#).unwrap();
     run(&server, &["config", "check", "--config", file.to_str().unwrap()])
         .await

@@ -9,8 +9,8 @@ use harness::wait::until;
 use harness::{TestServer, Worker, WorkerOptions};
 
 use super::cancels::order;
+use super::compensation::{handler_of, with_rule};
 use super::repairs::{answer, page};
-use super::undoing::{handler_of, with_rule};
 use super::{line, rest};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -139,15 +139,16 @@ async fn a_failed_run_names_its_child_and_the_error_without_the_numbers_of_the_s
 }
 
 #[tokio::test]
-async fn a_cancelled_instance_links_to_its_handler_and_offers_repair_while_the_undoing_is_due() {
+async fn a_cancelled_instance_links_to_its_handler_and_offers_repair_while_the_compensation_is_due()
+{
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     order(&server, &mut worker, "a", &[]).await;
     line(&server, "instance cancel a").await.code(0);
     let handler = handler_of(&server, "a").await;
-    let undoing = headline(&server, "a").await;
-    assert_has(&undoing, "Handler ›");
-    assert_lacks(&undoing, "Entity");
+    let compensation = headline(&server, "a").await;
+    assert_has(&compensation, "Handler ›");
+    assert_lacks(&compensation, "Entity");
     assert!(!offers_repair(&server, "a").await);
 
     fail_now(&mut worker, &handler).await;

@@ -5,8 +5,8 @@ use harness::actions::{fail, failure};
 use harness::wait::until;
 use serde_json::{Value, json};
 
+use super::compensation::{handler_of, with_rule};
 use super::repairs::{answer, page};
-use super::undoing::{handler_of, with_rule};
 use super::{greeter, line, request, rest};
 
 const GAPS: &str = r#"durahub_schedules_with_gaps{hub="default"}"#;

@@ -64,7 +64,7 @@ async fn frozen_task_hub_finishes_running_activities_and_starts_nothing_until_it
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_partitions() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let (client, worker) = (server.client(), greeter(&server));
     line(&server, "hub limit default --orchestration Await --concurrent 12").await.code(0);
     line(&server, "hub set default --on-nondeterminism hold").await.code(0);
@@ -90,7 +90,7 @@ async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_pa
     let has_begun = async || changed(&server).await >= 3;
     harness::wait::until_time(Duration::from_secs(60), "the job has begun", has_begun).await;
     line(&server, "job pause 1").await.code(0);
-    let backup = back_up(&server, folder.path()).await;
+    let backup = back_up(&server, directory.path()).await;
 
     let args = [
         "--backup-restore-from",
@@ -135,11 +135,11 @@ async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_pa
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn options_select_task_hubs_and_partitions_and_change_the_cluster_id() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     line(&server, "hub create orders").await.code(0);
     server.client().start("a", "Greet", "").await;
     server.client_in("orders").start("b", "Greet", "").await;
-    let backup = back_up(&server, folder.path()).await;
+    let backup = back_up(&server, directory.path()).await;
     let restore = async |options: &str| {
         let data = tempfile::tempdir().unwrap();
         let members = "--initial-cluster=1=127.0.0.1:1,2=127.0.0.1:2";
@@ -178,7 +178,7 @@ async fn options_select_task_hubs_and_partitions_and_change_the_cluster_id() {
         .says("no task hub order; its task hubs are: default, orders");
     restore("--node-id=1 --repartition 129").await.code(2).says("1..=128");
 
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     let serve = [
         "serve",
         "--data-dir",
@@ -204,13 +204,13 @@ async fn options_select_task_hubs_and_partitions_and_change_the_cluster_id() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn interrupted_restore_leaves_no_folder_that_starts_and_can_be_repeated() {
-    let (server, folder) = (TestServer::start().await, tempfile::tempdir().unwrap());
+async fn interrupted_restore_leaves_no_directory_that_starts_and_can_be_repeated() {
+    let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let input: String = std::iter::repeat_with(fastrand::alphanumeric).take(500_000).collect();
     for number in 0..12 {
         server.client().start(&format!("large-{number}"), "Wait", &input).await;
     }
-    let (backup, data) = (back_up(&server, folder.path()).await, folder.path().join("data"));
+    let (backup, data) = (back_up(&server, directory.path()).await, directory.path().join("data"));
     let restore =
         ["restore", "--from", text(&backup), "--data-dir", text(&data), "--repartition=2"];
     let mut first = command(&server, &restore).spawn().unwrap();

@@ -99,8 +99,8 @@ async fn refused_rewind_names_its_steps_and_the_old_execution_stays_readable() {
 
 #[tokio::test]
 async fn operator_sends_completes_fails_and_fires_single_steps() {
-    let folder = tempfile::tempdir().unwrap();
-    let audit = folder.path().join("audit.jsonl");
+    let directory = tempfile::tempdir().unwrap();
+    let audit = directory.path().join("audit.jsonl");
     let server = TestServer::start_with_args(&["--audit-file", audit.to_str().unwrap()]).await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "Order", "").await;
@@ -236,13 +236,13 @@ async fn recursive_termination_and_purge_reach_the_children_of_earlier_generatio
     expect_recursive_removal(&server).await;
 }
 
-/// The data folder of commit 4f2e7ca after [`leave_children`]. That version has not recorded the children of earlier
+/// The data directory of commit 4f2e7ca after [`leave_children`]. That version has not recorded the children of earlier
 /// generations.
-const OLD_CHILDREN: &str = "tests/server/data_folder/formats/children-4f2e7ca.tar.gz";
+const OLD_CHILDREN: &str = "tests/server/data_directory/formats/children-4f2e7ca.tar.gz";
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn recursive_termination_reaches_the_children_in_a_folder_of_format_3() {
+async fn recursive_termination_reaches_the_children_in_a_directory_of_format_3() {
     let mut server = TestServer::prepare(Default::default());
     server.unpack(OLD_CHILDREN);
     server.restart().await;

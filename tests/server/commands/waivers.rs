@@ -1,4 +1,4 @@
-//! An undoing is due until it has completed, or is waived (S24).
+//! A compensation is due until it has completed, or is waived (S24).
 
 use durahub_proto::wire::OrchestrationStatus::{Failed, Running, Terminated};
 use durahub_proto::{ErrorReason, wire};
@@ -10,8 +10,8 @@ use harness::wait::until;
 use harness::{TestServer, Worker};
 use serde_json::{Value, json};
 
+use super::compensation::{ending, handler_of, with_rule};
 use super::repairs::{answer, page};
-use super::undoing::{ending, handler_of, with_rule};
 use super::{line, request, rest};
 
 /// The running order `id` charges and fails. Returns the id of its handler, which has had no turn.
@@ -146,7 +146,7 @@ async fn only_a_handler_that_has_stopped_can_be_waived() {
 }
 
 #[tokio::test]
-async fn a_terminated_undoing_is_counted_and_kept_until_its_waiver() {
+async fn a_terminated_compensation_is_counted_and_kept_until_its_waiver() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     line(&server, "hub retention default --completed 1m --failed 1m --terminated 1m").await.code(0);
@@ -161,7 +161,7 @@ async fn a_terminated_undoing_is_counted_and_kept_until_its_waiver() {
     until("the banner warns", async || page(&server, "limits").await.contains("1 handler has"))
         .await;
 
-    // The retention deletes `other` in the same pass in which it keeps the undoing.
+    // The retention deletes `other` in the same pass in which it keeps the compensation.
     client.start("other", "Other", "").await;
     answer(&mut worker, "other", vec![terminated(1, "")]).await;
     server.advance_time("2m");
@@ -243,7 +243,7 @@ async fn after_a_mere_purge_of_its_order_a_handler_needs_no_option() {
 }
 
 #[tokio::test]
-async fn the_children_of_an_order_and_of_its_handler_follow_the_undoing() {
+async fn the_children_of_an_order_and_of_its_handler_follow_the_compensation() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("a", "Order", "").await;
@@ -267,7 +267,7 @@ async fn the_children_of_an_order_and_of_its_handler_follow_the_undoing() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn a_job_terminates_an_undoing_only_if_its_filter_asks_for_it() {
+async fn a_job_terminates_a_compensation_only_if_its_filter_asks_for_it() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     client.start("order-1", "Order", "").await;

@@ -51,14 +51,15 @@ fn name_of(root: &Path, path: &Path) -> String {
     path.strip_prefix(root).unwrap_or(path).display().to_string().replace('\\', "/")
 }
 
-fn files(root: &Path, folders: &[&str], extension: &str) -> Vec<PathBuf> {
-    let mut folders: Vec<PathBuf> = folders.iter().map(|folder| root.join(folder)).collect();
+fn files(root: &Path, directories: &[&str], extension: &str) -> Vec<PathBuf> {
+    let mut directories: Vec<PathBuf> =
+        directories.iter().map(|directory| root.join(directory)).collect();
     let mut found = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
-                folders.extend((entry.file_name() != "target").then_some(path));
+                directories.extend((entry.file_name() != "target").then_some(path));
             } else if path.extension().and_then(|it| it.to_str()).unwrap_or_default() == extension {
                 found.push(path);
             }

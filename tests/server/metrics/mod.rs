@@ -51,10 +51,10 @@ impl Scrape {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn each_metric_counts_its_event() {
     // Only nodes with certificates have a metric for their expiry.
-    let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("nodes"));
-    let pair = ca.issue(folder.path(), "node", &["localhost"], "node");
+    let (directory, ca) = (tempfile::tempdir().unwrap(), Ca::new("nodes"));
+    let pair = ca.issue(directory.path(), "node", &["localhost"], "node");
     let files =
-        [("cert", pair.cert), ("key", pair.key), ("ca", ca.write(&folder.path().join("ca")))];
+        [("cert", pair.cert), ("key", pair.key), ("ca", ca.write(&directory.path().join("ca")))];
     let args = files.map(|(name, path)| format!("--peer-tls-{name}-file={}", path.display()));
     let server = TestServer::start_with(ServerOptions {
         args: args.into_iter().chain(["--orchestrator-lease=3s".to_owned()]).collect(),

@@ -193,8 +193,8 @@ async fn start(client: &Client, id: &str, parent: Option<&str>) -> Result<(), St
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn spans_are_children_of_the_contexts_of_the_sdks() {
     let collector = Collector::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let headers = folder.path().join("headers");
+    let directory = tempfile::tempdir().unwrap();
+    let headers = directory.path().join("headers");
     std::fs::write(&headers, "authorization: Bearer key\n").unwrap();
     let server = TestServer::start_with_args(&[
         &collector.flag(),
@@ -420,10 +420,10 @@ async fn number_of_waiting_spans_is_limited() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn last_spans_are_sent_when_the_node_stops() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let ca = Ca::new("collectors");
-    let ca_file = ca.write(&folder.path().join("ca.pem"));
-    let pair = ca.issue(folder.path(), "collector", &["localhost"], "collector");
+    let ca_file = ca.write(&directory.path().join("ca.pem"));
+    let pair = ca.issue(directory.path(), "collector", &["localhost"], "collector");
     let files = durahub::tls::ServerFiles { cert: pair.cert, key: pair.key, client_ca: None };
     let tls = durahub::tls::ServerTls::load(files, durahub::tls::HTTP2).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -87,8 +87,8 @@ async fn age_creates_the_key_and_reads_an_encrypted_backup() {
         "$0" backup verify --from backups --secret-key-file key.txt
         age --decrypt --identity key.txt backups/*/partition-1.snapshot.gz.age | gunzip | grep -c "a private payload"
     "#;
-    let (folder, mut shell) = (tempfile::tempdir().unwrap(), std::process::Command::new("bash"));
+    let (directory, mut shell) = (tempfile::tempdir().unwrap(), std::process::Command::new("bash"));
     shell.args(["-euo", "pipefail", "-c", script, &program(), &server.addresses.grpc.to_string()]);
-    let output = harness::wait::output(shell.current_dir(&folder));
+    let output = harness::wait::output(shell.current_dir(&directory));
     assert!(output.status.success(), "{output:?}");
 }

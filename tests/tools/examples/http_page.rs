@@ -50,8 +50,8 @@ async fn the_commands_print_what_the_page_says() {
     let (_chat, chat) = start_app("examples.chat", &server).await;
 
     let program = harness::binary();
-    let folder = Path::new(&program).parent().unwrap();
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
+    let directory = Path::new(&program).parent().unwrap();
+    let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
     let (commands, outputs) = (blocks("sh"), blocks("text"));
     assert_eq!((commands.len(), outputs.len()), (4, 4));
     for (command, expected) in commands.into_iter().zip(outputs) {

@@ -1,7 +1,7 @@
 //! The apps in `examples/`: a random test of the shop, both pages in a browser, and the page of the manual.
 //!
 //! `SHOP_ORDERS=2000 TEST_SEEDS=7 tests/run-with-tools examples::random::three_nodes` runs more and other orders.
-//! If `SHOP_FOLDER` names an empty folder, the logs and the data of such a run stay there.
+//! If `SHOP_DIRECTORY` names an empty directory, the logs and the data of such a run stay there.
 
 mod browser;
 mod ended_payment;

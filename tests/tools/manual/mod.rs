@@ -14,13 +14,13 @@ fn run(mut command: Command) {
 }
 
 fn follow_pages(language: &str) {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let ca = Ca::new("manual");
-    let pair = ca.issue(folder.path(), "server", &["localhost"], "server");
+    let pair = ca.issue(directory.path(), "server", &["localhost"], "server");
     let mut command = Command::new("python3");
     command.arg(harness::project("tests/tools/manual/reader.py"));
     command.arg(language).arg(harness::binary());
-    command.args([ca.write(&folder.path().join("ca.pem")), pair.cert, pair.key]);
+    command.args([ca.write(&directory.path().join("ca.pem")), pair.cert, pair.key]);
     run(command);
 }
 

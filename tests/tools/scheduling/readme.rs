@@ -23,8 +23,8 @@ fn code_block(heading: &str, language: &str) -> &'static str {
 /// Runs a command that must succeed, with the program `durahub` in its search path. Returns its output.
 fn run(command: &mut Command) -> String {
     let program = harness::binary();
-    let folder = Path::new(&program).parent().expect("the program is in a folder");
-    let path = format!("{}:{}", folder.display(), std::env::var("PATH").expect("PATH is set"));
+    let directory = Path::new(&program).parent().expect("the program is in a folder");
+    let path = format!("{}:{}", directory.display(), std::env::var("PATH").expect("PATH is set"));
     command.env("PATH", path).env("no_proxy", "*").env("NO_COLOR", "1");
     let output = output_time(PROGRAM_LIMIT, command).expect("the command starts");
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();

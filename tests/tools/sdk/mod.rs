@@ -1,6 +1,6 @@
 //! Programs with the public SDKs, run against the real server.
 //!
-//! The programs are in the folders `python`, `javascript`, `java`, `go` and `dotnet` of `tests/tools/sdk`, and `tests/tools/sdk/suite.rs`
+//! The programs are in the directories `python`, `javascript`, `java`, `go` and `dotnet` of `tests/tools/sdk`, and `tests/tools/sdk/suite.rs`
 //! lists them. The SDKs are installed into `target/sdk`, in the versions of `requirements.txt`, `package-lock.json`,
 //! `pom.xml`, `go.mod` and `Programs.csproj`. They are installed again only if these files or the compiled programs change.
 //!

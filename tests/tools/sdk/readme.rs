@@ -22,10 +22,10 @@ async fn order_of_the_readme_survives_a_killed_server() {
     sdk.install();
     let mut server = TestServer::start().await;
     let endpoint = server.addresses.grpc.to_string();
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("order.py");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("order.py");
     save_program(&code_block("README.md", "python"), &endpoint, &file);
-    let log = folder.path().join("output");
+    let log = directory.path().join("output");
     let printed = || fs::read_to_string(&log).unwrap();
     let mut command = tokio::process::Command::from(sdk.command(&file));
     command.env("no_proxy", "*").env("PYTHONUNBUFFERED", "1").kill_on_drop(true);
@@ -103,9 +103,9 @@ fn run(sdk: &Sdk, file: &str, expected: &str) {
     sdk.install();
     let program = code_block("docs/sdks.md", &sdk.name.replace("dotnet", "csharp"));
     let server = Server::alone(&[]);
-    // node searches imported packages in the folders above the program.
-    let folder = tempfile::tempdir_in(sdk.home()).expect("target is writable");
-    let file = folder.path().join(file);
+    // node searches imported packages in the directories above the program.
+    let directory = tempfile::tempdir_in(sdk.home()).expect("target is writable");
+    let file = directory.path().join(file);
     save_program(&program, &server.grpc, &file);
     server.expect_line(&execute(&mut sdk.command(&file)), expected);
 }

@@ -10,17 +10,17 @@ use harness::security;
 struct Secured {
     server: Server,
     variables: Vec<(&'static str, String)>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Secured {
     fn start() -> Secured {
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
         let ca = security::Ca::new("sdk");
-        let ca_file = ca.write(&folder.path().join("ca.pem")).display().to_string();
-        let pair = ca.issue(folder.path(), "server", &["localhost"], "server");
+        let ca_file = ca.write(&directory.path().join("ca.pem")).display().to_string();
+        let pair = ca.issue(directory.path(), "server", &["localhost"], "server");
         let signer = security::Signer::new("one");
-        let keys = folder.path().join("keys.json");
+        let keys = directory.path().join("keys.json");
         fs::write(&keys, security::key_set(&[&signer])).expect("a writable folder");
         let mut server = Server::alone(&[
             &format!("--tls-cert-file={}", pair.cert.display()),
@@ -40,7 +40,7 @@ impl Secured {
         // The gRPC libraries of both SDKs read the trusted certificates from this variable.
         let variables =
             vec![("GRPC_DEFAULT_SSL_ROOTS_FILE_PATH", ca_file), ("DURAHUB_TEST_TOKEN", token)];
-        Secured { server, variables, _folder: folder }
+        Secured { server, variables, _directory: directory }
     }
 }
 

@@ -21,8 +21,8 @@ fn go() {
 
 fn run(sdk: &Sdk) {
     sdk.install();
-    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let request = folder.path().join("restart");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+    let request = directory.path().join("restart");
     let mut server = Server::alone(&[]);
 
     let mut command = sdk.programs();

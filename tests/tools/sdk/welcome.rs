@@ -32,8 +32,8 @@ async fn each_worker_runs_the_first_orchestration() {
         let escapes = [("&quot;", "\""), ("&lt;", "<"), ("&gt;", ">"), ("&amp;", "&")];
         let program =
             escapes.iter().fold(program.to_owned(), |text, (from, to)| text.replace(from, to));
-        let folder = tempfile::tempdir_in(sdk.home()).unwrap();
-        let file = folder.path().join(file);
+        let directory = tempfile::tempdir_in(sdk.home()).unwrap();
+        let file = directory.path().join(file);
         std::fs::write(&file, program).unwrap();
         let _worker =
             ProcessGroup(sdk.command(&file).env("no_proxy", "*").process_group(0).spawn().unwrap());

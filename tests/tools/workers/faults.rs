@@ -5,7 +5,7 @@
 //! has its default settings, and the export takes five minutes.
 //!
 //! Each worker has two orchestrations. `load` runs short steps one after the other, and `report` runs one long export,
-//! whose name has no known run. Each ends when a file of its name exists in the folder `SIGNALS`.
+//! whose name has no known run. Each ends when a file of its name exists in the directory `SIGNALS`.
 
 use std::process::Command;
 use std::time::{Duration, SystemTime};

@@ -30,8 +30,8 @@ async fn three_services() {
         (3, Sdk::javascript(), "typescript", "orders.mts"),
     ] {
         sdk.install();
-        let folder = tempfile::tempdir_in(sdk.home()).unwrap();
-        let mut file = folder.path().join(file);
+        let directory = tempfile::tempdir_in(sdk.home()).unwrap();
+        let mut file = directory.path().join(file);
         save_program(&code_block("docs/services.md", language), &cluster.grpc(node), &file);
         if language == "typescript" {
             let mut tsc = sdk.command(sdk.home().join("node_modules/typescript/bin/tsc"));

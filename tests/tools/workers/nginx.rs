@@ -8,13 +8,13 @@ use harness::ports;
 pub(crate) struct Nginx {
     pub(crate) address: String,
     process: Child,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Nginx {
     /// Workers repeat their first call until nginx listens.
     pub(crate) fn start(nodes: impl Iterator<Item = String>) -> Nginx {
-        let (folder, address) = (tempfile::tempdir().unwrap(), ports::free().to_string());
+        let (directory, address) = (tempfile::tempdir().unwrap(), ports::free().to_string());
         let servers: String = nodes.map(|node| format!("server {node};")).collect();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let paths = paths.map(|name| format!("{name}_temp_path {name};")).concat();
@@ -23,13 +23,16 @@ impl Nginx {
              upstream nodes {{ {servers} }}
              server {{ listen {address} http2; location / {{ grpc_pass grpc://nodes; }} }} }}"
         );
-        std::fs::write(folder.path().join("conf"), settings).unwrap();
+        std::fs::write(directory.path().join("conf"), settings).unwrap();
         let start = |program| {
-            Command::new(program).args(["-e", "log", "-c", "conf", "-p"]).arg(folder.path()).spawn()
+            Command::new(program)
+                .args(["-e", "log", "-c", "conf", "-p"])
+                .arg(directory.path())
+                .spawn()
         };
         let process = start("nginx").or_else(|_| start("/usr/sbin/nginx"));
         let process = process.expect("install nginx (Debian: apt-get install nginx-light)");
-        Nginx { address, process, _folder: folder }
+        Nginx { address, process, _directory: directory }
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct Workers {
     endpoint: String,
     token_file: Option<PathBuf>,
     processes: Vec<Child>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Workers {
@@ -24,7 +24,7 @@ impl Workers {
             endpoint,
             token_file,
             processes: Vec::new(),
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
         }
     }
 
@@ -40,7 +40,7 @@ impl Workers {
     pub(crate) async fn spawn(&mut self, mut command: Command) -> usize {
         let number = self.processes.len();
         command.env("no_proxy", "*");
-        let output = File::create(self.folder.path().join(number.to_string())).unwrap();
+        let output = File::create(self.directory.path().join(number.to_string())).unwrap();
         command.stdin(Stdio::piped()).stderr(output.try_clone().unwrap()).stdout(output);
         self.processes.push(command.spawn().unwrap());
         let has_started = async || self.output(number).contains("started\n");
@@ -72,7 +72,7 @@ impl Workers {
     }
 
     fn output(&self, number: usize) -> String {
-        fs::read_to_string(self.folder.path().join(number.to_string())).unwrap()
+        fs::read_to_string(self.directory.path().join(number.to_string())).unwrap()
     }
 }
 

@@ -15,8 +15,8 @@ async fn retry_payouts(worker: Worker, sdk: &str) {
     script.arg(harness::project("tests/tools/workers/retries.py")).arg(harness::binary());
     script.arg(server.addresses.grpc.to_string()).arg(sdk);
     script.arg(worker.get_program()).args(worker.get_args());
-    if let Some(folder) = worker.get_current_dir() {
-        script.current_dir(folder);
+    if let Some(directory) = worker.get_current_dir() {
+        script.current_dir(directory);
     }
     let ended = output_time(PROGRAM_LIMIT, &mut script).unwrap();
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));

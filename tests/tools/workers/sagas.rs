@@ -2,7 +2,7 @@
 //!
 //! `saga` reserves, charges and ships. The shipment fails, so it then refunds and releases. Its id says where it waits, and
 //! which step runs in a child. The handler `undo` has no idempotency keys, so a wrong input would show as a wrong effect.
-//! The activity `act` prints its input, and then waits while the folder `SIGNALS` has a file of this name.
+//! The activity `act` prints its input, and then waits while the directory `SIGNALS` has a file of this name.
 
 use harness::TestServer;
 use harness::nodes::CLUSTER_LIMIT;

@@ -92,8 +92,8 @@ impl Partition {
         self.write(damaged).await?;
         *self.inner.record.lock().await = damaged;
         // A received snapshot is useless now, and may fill the disk. The next replica deletes what remains.
-        if let Some(folder) = self.inner.context.snapshots_of(self.id()) {
-            let _ = std::fs::remove_dir_all(folder);
+        if let Some(directory) = self.inner.context.snapshots_of(self.id()) {
+            let _ = std::fs::remove_dir_all(directory);
         }
         Ok(())
     }
@@ -264,12 +264,12 @@ impl Partition {
             }
         }
         // Without the sync, a power failure could bring back files that no later start deletes.
-        if let Some(folder) = context.snapshots_of(self.id())
-            && let Err(error) = std::fs::remove_dir_all(&folder)
-                .and_then(|()| folder.parent().map_or(Ok(()), sync_dir))
+        if let Some(directory) = context.snapshots_of(self.id())
+            && let Err(error) = std::fs::remove_dir_all(&directory)
+                .and_then(|()| directory.parent().map_or(Ok(()), sync_dir))
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %folder.display(), %error, "could not delete the snapshots of a removed replica");
+            tracing::warn!(path = %directory.display(), %error, "could not delete the snapshots of a removed replica");
         }
         let mut known = self.inner.record.lock().await;
         let deleted = ReplicaRecord::new(ReplicaState::Deleted, record.epoch, 0);

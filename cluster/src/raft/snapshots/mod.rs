@@ -42,8 +42,8 @@ use crate::store::{KeySpace, KeyValueEngine, closed, damaged, keys};
 pub(crate) struct SnapshotStore {
     cluster: [u8; 16],
     group: GroupId,
-    /// Folder for received snapshot files. `None` keeps snapshots in memory.
-    folder: Option<PathBuf>,
+    /// Directory for received snapshot files. `None` keeps snapshots in memory.
+    directory: Option<PathBuf>,
     engine: Arc<dyn KeyValueEngine>,
     flusher: Arc<Flusher>,
     /// False while openraft starts. During this time, openraft asks for the current snapshot but does not need one.
@@ -55,14 +55,14 @@ impl SnapshotStore {
     pub(crate) fn new(
         cluster: [u8; 16],
         group: GroupId,
-        folder: Option<PathBuf>,
+        directory: Option<PathBuf>,
         engine: Arc<dyn KeyValueEngine>,
         flusher: Arc<Flusher>,
     ) -> Self {
         Self {
             cluster,
             group,
-            folder,
+            directory,
             engine,
             flusher,
             is_running: AtomicBool::new(false),
@@ -164,12 +164,12 @@ impl SnapshotStore {
     /// earlier transfers.
     pub(crate) async fn resume_install(&self, rows: &Arc<StateRows>) -> io::Result<()> {
         let marker = self.engine.get(KeySpace::Log, &keys::pointer(keys::INSTALL, self.group.0))?;
-        let Some(folder) = &self.folder else { return Ok(()) };
+        let Some(directory) = &self.directory else { return Ok(()) };
         let Some(name) = marker else {
-            remove_files(folder);
+            remove_files(directory);
             return Ok(());
         };
-        let path = folder.join(String::from_utf8_lossy(&name).as_ref());
+        let path = directory.join(String::from_utf8_lossy(&name).as_ref());
         tracing::warn!(partition = self.group.0, path = %path.display(), "repeating an interrupted snapshot install");
         let body = SnapshotBody::File(path.clone());
         let (engine, file) = (Arc::clone(&self.engine), body.clone());
@@ -192,7 +192,7 @@ impl SnapshotStore {
         let applied = codec::decode("applied record", &snapshot::header(&body)?.applied)?;
         self.load_rows(rows, &applied, &body).await?;
         space.inspect(|space| space.set_snapshot(0, RowTotals::default()));
-        remove_files(folder);
+        remove_files(directory);
         Ok(())
     }
 
@@ -210,10 +210,10 @@ impl SnapshotStore {
 
     /// Path for a snapshot that another node is about to send. `None` means that the snapshot is kept in memory.
     pub(crate) fn incoming_path(&self) -> io::Result<Option<PathBuf>> {
-        let Some(folder) = &self.folder else { return Ok(None) };
-        fs::create_dir_all(folder)?;
+        let Some(directory) = &self.directory else { return Ok(None) };
+        fs::create_dir_all(directory)?;
         Ok(Some(
-            folder
+            directory
                 .join(format!("incoming-{}.part", self.next_file.fetch_add(1, Ordering::Relaxed))),
         ))
     }
@@ -222,9 +222,10 @@ impl SnapshotStore {
     /// installation if the process ends too early.
     async fn begin_install(&self, path: &Path) -> io::Result<()> {
         crate::host::sync_all(&crate::platform::open_for_sync(path)?)?;
-        // The folder of the group and the folder of all snapshots may be new, so their names need a sync too.
-        let mut folders = path.ancestors().skip(1).take(3).filter(|it| !it.as_os_str().is_empty());
-        folders.try_for_each(sync_dir)?;
+        // The directory of the group and the directory of all snapshots may be new, so their names need a sync too.
+        let mut directories =
+            path.ancestors().skip(1).take(3).filter(|it| !it.as_os_str().is_empty());
+        directories.try_for_each(sync_dir)?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| invalid("the snapshot file has no valid name"))?;
         self.set_install_marker(Some(name.into())).await
@@ -252,9 +253,9 @@ impl SnapshotStore {
     }
 }
 
-/// Deletes all files in the snapshot folder. These files are needed only during a transfer or an installation.
-fn remove_files(folder: &Path) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+/// Deletes all files in the snapshot directory. These files are needed only during a transfer or an installation.
+fn remove_files(directory: &Path) {
+    let Ok(entries) = fs::read_dir(directory) else { return };
     entries.filter_map(|entry| Some(entry.ok()?.path())).for_each(|path| remove(&path));
 }
 

@@ -28,11 +28,11 @@ impl Replica {
         let engine: Arc<dyn KeyValueEngine> = Arc::new(DiskEngine::for_test(dir.path()));
         let flusher = Arc::new(Flusher::start(Arc::clone(&engine), fault.clone()).unwrap());
         let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, fault));
-        let folder = Some(dir.path().join("snap"));
+        let directory = Some(dir.path().join("snap"));
         let snapshots = SnapshotStore::new(
             CLUSTER,
             GroupId(1),
-            folder,
+            directory,
             Arc::clone(&engine),
             Arc::clone(&flusher),
         );
@@ -44,7 +44,7 @@ impl Replica {
         Self::open(tempfile::tempdir().unwrap())
     }
 
-    /// Simulates a restart of the process: opens the same folder again. Normally a replica restores buffered rows from
+    /// Simulates a restart of the process: opens the same directory again. Normally a replica restores buffered rows from
     /// its log. These tests have no log, so the buffered rows are written to disk first.
     fn restart(self) -> Self {
         self.rows.flush_buffer().unwrap();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::ColdTier;
 use super::file::ColdFile;
 use super::group::{ColdGroup, RunWriter, id_of};
-use super::lost::LostFolder;
+use super::lost::LostDirectory;
 use super::manifest;
 use super::runs::{ColdRows, MergedEntries};
 use crate::hash::mix;
@@ -72,7 +72,7 @@ impl ColdGroup {
     pub(crate) fn mark_damaged_files(&self) -> io::Result<()> {
         for file in self.rows().files().filter(|file| file.damage().is_some()) {
             files::create(&file.path().with_extension(MARK))?;
-            sync_dir(&self.folder)?;
+            sync_dir(&self.directory)?;
         }
         Ok(())
     }
@@ -114,10 +114,10 @@ impl ColdGroup {
 
     /// Reads all files, and drops the entries that are unreadable. This is the last resort of a node without a backup.
     ///
-    /// Each file that the group uses no more goes to the folder `lost`, because a person may still rescue something from it.
+    /// Each file that the group uses no more goes to the directory `lost`, because a person may still rescue something from it.
     pub(crate) fn drop_damaged_entries(&self) -> io::Result<()> {
         let change = self.change();
-        let lost = LostFolder::of(self);
+        let lost = LostDirectory::of(self);
         if let Some(reason) = self.damage.lock().take() {
             tracing::error!(partition = self.number, reason, "dropped all cold rows");
             lost.keep(manifest::paths(&change.database, self.number))?;

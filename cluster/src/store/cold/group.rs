@@ -22,10 +22,10 @@ const ROOM_STEP_BYTES: u64 = 256 << 10;
 
 pub(crate) struct ColdGroup {
     pub(super) number: u32,
-    pub(super) folder: PathBuf,
+    pub(super) directory: PathBuf,
     pub(super) shared: Arc<Shared>,
     rows: RwLock<Arc<ColdRows>>,
-    /// The folder of the database, which has the manifest. Each [`Change`] holds this lock.
+    /// The directory of the database, which has the manifest. Each [`Change`] holds this lock.
     database: Mutex<PathBuf>,
     next_id: AtomicU64,
     /// True once the rows have matched their checksum. Until then, the manifest could be wrong, so no file is written or deleted.
@@ -41,13 +41,13 @@ pub(crate) struct ColdGroup {
 impl ColdGroup {
     pub(super) fn open(
         number: u32,
-        folder: PathBuf,
+        directory: PathBuf,
         database: PathBuf,
         shared: Arc<Shared>,
     ) -> io::Result<Self> {
         let group = Self {
             number,
-            folder,
+            directory,
             shared,
             rows: RwLock::default(),
             database: Mutex::new(database),
@@ -125,9 +125,9 @@ impl ColdGroup {
         (self.is_in_use() || self.has_had_files()).then(|| self.change())
     }
 
-    /// Whether the group has ever had a cold file. Either the folder or the manifest can be lost.
+    /// Whether the group has ever had a cold file. Either the directory or the manifest can be lost.
     pub(crate) fn has_had_files(&self) -> bool {
-        self.folder.exists() || !self.rows().tables.is_empty() || self.damage.lock().is_some()
+        self.directory.exists() || !self.rows().tables.is_empty() || self.damage.lock().is_some()
     }
 
     /// Waits until no other change runs.
@@ -135,9 +135,9 @@ impl ColdGroup {
         Change { group: self, database: self.database.lock() }
     }
 
-    /// All files in the folder of the group.
+    /// All files in the directory of the group.
     pub(super) fn paths(&self) -> io::Result<Vec<PathBuf>> {
-        match fs::read_dir(&self.folder) {
+        match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             entries => entries?.map(|entry| Ok(entry?.path())).collect(),
         }
@@ -147,7 +147,7 @@ impl ColdGroup {
         FileName {
             group: self.number,
             id,
-            path: self.folder.join(id.to_string()),
+            path: self.directory.join(id.to_string()),
             cache: Arc::clone(&self.shared.cache),
             is_listed: AtomicBool::new(is_listed),
         }
@@ -257,8 +257,8 @@ impl<'a> RunWriter<'a> {
     fn end_file(&mut self) -> io::Result<()> {
         let Some(file) = self.current.take() else { return Ok(()) };
         self.files.push(Arc::new(file.finish()?));
-        // The library also syncs the folder, but not on Windows.
-        sync_dir(&self.group.folder)
+        // The library also syncs the directory, but not on Windows.
+        sync_dir(&self.group.directory)
     }
 }
 
@@ -274,10 +274,10 @@ pub(super) fn is_worth_keeping(file: &FileRecord, full_bytes: u64) -> bool {
 }
 
 fn create_file(group: &ColdGroup, full_bytes: u64) -> io::Result<FileWriter> {
-    // An earlier attempt may have created the folders without their syncs.
+    // An earlier attempt may have created the directories without their syncs.
     if group.rows().files().next().is_none() {
-        fs::create_dir_all(&group.folder)?;
-        let parents = group.folder.ancestors().skip(1).take(2);
+        fs::create_dir_all(&group.directory)?;
+        let parents = group.directory.ancestors().skip(1).take(2);
         parents.filter(|it| !it.as_os_str().is_empty()).try_for_each(sync_dir)?;
     }
     let id = group.next_id.fetch_add(1, Ordering::Relaxed);

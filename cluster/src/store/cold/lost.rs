@@ -1,4 +1,4 @@
-//! The folder `lost` beside those of the groups. It has the files that a last resort has dropped, until an operator deletes them.
+//! The directory `lost` beside those of the groups. It has the files that a last resort has dropped, until an operator deletes them.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -8,19 +8,19 @@ use crate::platform;
 use crate::store::files::sync_dir;
 
 /// The place for the files of one group and one last resort, such as `lost/3-1`. A later one can drop files with the same names.
-pub(super) struct LostFolder {
+pub(super) struct LostDirectory {
     group: u32,
     path: PathBuf,
 }
 
-impl LostFolder {
+impl LostDirectory {
     pub(super) fn of(group: &ColdGroup) -> Self {
-        let lost = group.folder.with_file_name("lost");
+        let lost = group.directory.with_file_name("lost");
         let mut paths = (1..=u32::MAX).map(|it| lost.join(format!("{}-{it}", group.number)));
         Self { group: group.number, path: paths.find(|path| !path.exists()).unwrap_or_default() }
     }
 
-    /// Renames these files into the folder, and skips the missing ones.
+    /// Renames these files into the directory, and skips the missing ones.
     pub(super) fn keep(&self, files: impl IntoIterator<Item = PathBuf>) -> io::Result<()> {
         for file in files.into_iter().filter(|file| file.exists()) {
             if !self.path.exists() {

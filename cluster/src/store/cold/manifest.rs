@@ -1,4 +1,4 @@
-//! The file that lists the cold files of a group. It has the name `cold-GROUP`, and lies in the folder of the group's database.
+//! The file that lists the cold files of a group. It has the name `cold-GROUP`, and lies in the directory of the group's database.
 //!
 //! It contains a CRC-32 and a [`Manifest`]. Without it, all cold rows of the group would be lost, so it has a copy.
 
@@ -44,17 +44,17 @@ fn names(group: u32) -> [String; 2] {
     [format!("cold-{group}"), format!("cold-{group}.copy")]
 }
 
-pub(super) fn paths(folder: &Path, group: u32) -> [PathBuf; 2] {
-    names(group).map(|name| folder.join(name))
+pub(super) fn paths(directory: &Path, group: u32) -> [PathBuf; 2] {
+    names(group).map(|name| directory.join(name))
 }
 
 /// Reads the manifest, and opens its files. A group without a manifest has no cold rows.
 pub(super) fn read(
-    folder: &Path,
+    directory: &Path,
     group: u32,
     open: impl Fn(FileRecord) -> io::Result<ColdFile>,
 ) -> io::Result<ColdRows> {
-    let Some(Manifest { runs, tables, live, first_death }) = read_either(folder, group)? else {
+    let Some(Manifest { runs, tables, live, first_death }) = read_either(directory, group)? else {
         return Ok(ColdRows::default());
     };
     let open_run = |RunRecord { files, from, merge }| {
@@ -65,9 +65,9 @@ pub(super) fn read(
     Ok(ColdRows { runs, tables: tables.into_iter().collect(), live, first_death })
 }
 
-fn read_either(folder: &Path, group: u32) -> io::Result<Option<Manifest>> {
+fn read_either(directory: &Path, group: u32) -> io::Result<Option<Manifest>> {
     let mut broken = None;
-    for path in paths(folder, group) {
+    for path in paths(directory, group) {
         match fs::read(&path).map(|bytes| decode(&bytes)) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
             Ok(None) => broken = broken.or(Some(path)),
@@ -87,9 +87,9 @@ fn decode(bytes: &[u8]) -> Option<Manifest> {
 }
 
 /// Replaces the manifest and its copy, and syncs them. After an error, each of them can be the old or the new one.
-pub(super) fn write(folder: &Path, group: u32, rows: &ColdRows) -> io::Result<()> {
+pub(super) fn write(directory: &Path, group: u32, rows: &ColdRows) -> io::Result<()> {
     if rows.tables.is_empty() {
-        return remove(folder, group);
+        return remove(directory, group);
     }
     let record = |Run { files, from, merge }: &Run| {
         let files = files.iter().map(|file| file.record.clone()).collect();
@@ -103,14 +103,14 @@ pub(super) fn write(folder: &Path, group: u32, rows: &ColdRows) -> io::Result<()
     };
     let content = manifest.encode_to_vec();
     let bytes = [&crc32fast::hash(&content).to_le_bytes()[..], &content].concat();
-    names(group).iter().try_for_each(|name| replace_file(folder, name, &bytes))
+    names(group).iter().try_for_each(|name| replace_file(directory, name, &bytes))
 }
 
-fn remove(folder: &Path, group: u32) -> io::Result<()> {
-    for path in paths(folder, group) {
+fn remove(directory: &Path, group: u32) -> io::Result<()> {
+    for path in paths(directory, group) {
         if path.exists() {
             platform::remove_file(path)?;
-            sync_dir(folder)?;
+            sync_dir(directory)?;
         }
     }
     Ok(())

@@ -10,7 +10,7 @@
 //! run 1      [a..c] [d..p] [q..z]     older moves, merged
 //! ```
 //!
-//! The *manifest* lists the files. It lies in the folder of the database, so a move and its new database become current in
+//! The *manifest* lists the files. It lies in the directory of the database, so a move and its new database become current in
 //! one step.
 //!
 //! - [`file`]: one sorted file. No other module uses `lsm-tree`;
@@ -47,8 +47,8 @@ pub(crate) use self::moves::Move;
 pub(crate) use self::runs::ColdRows;
 use super::{KeySpace, keys};
 
-/// Name of the folder with the cold files. It has one folder for each group.
-pub(crate) const COLD_FOLDER: &str = "cold";
+/// Name of the directory with the cold files. It has one directory for each group.
+pub(crate) const COLD_DIRECTORY: &str = "cold";
 
 /// The default of [`ColdOptions::move_bytes`].
 pub(crate) const MOVE_BYTES: u64 = 32 << 20;
@@ -104,17 +104,17 @@ struct Shared {
     cache: Arc<FileCache>,
     /// Memory for the loaded rows of one group.
     load_bytes: u64,
-    /// False while an older version may still have to open the data folder.
+    /// False while an older version may still have to open the data directory.
     may_move: AtomicBool,
     is_closed: AtomicBool,
 }
 
 impl ColdTier {
-    /// Opens the files in `folder`. `databases` has the folder of each group's database, beginning with group 1.
+    /// Opens the files in `directory`. `databases` has the directory of each group's database, beginning with group 1.
     ///
     /// Damaged files cause no error here, because they concern only one replica. See [`ColdGroup::begin_check`].
     pub(crate) fn open(
-        folder: &Path,
+        directory: &Path,
         databases: Vec<PathBuf>,
         options: ColdOptions,
         cache_bytes: u64,
@@ -127,7 +127,12 @@ impl ColdTier {
             is_closed: AtomicBool::new(false),
         });
         let open = |(number, database): (u32, PathBuf)| {
-            ColdGroup::open(number, folder.join(number.to_string()), database, Arc::clone(&shared))
+            ColdGroup::open(
+                number,
+                directory.join(number.to_string()),
+                database,
+                Arc::clone(&shared),
+            )
         };
         let groups = (1..).zip(databases).map(open).collect::<io::Result<_>>()?;
         Ok(Self { groups, shared })
@@ -146,7 +151,7 @@ impl ColdTier {
         self.shared.options
     }
 
-    /// Lets rows move. The format of the data folder must keep older versions out.
+    /// Lets rows move. The format of the data directory must keep older versions out.
     pub(crate) fn allow_moves(&self) {
         self.shared.may_move.store(true, Ordering::SeqCst);
     }
@@ -173,10 +178,11 @@ impl Shared {
     }
 }
 
-/// Whether one of the groups `0..groups` has a file in the cold folder. The folder of a group outlives its last file.
-pub(crate) fn has_files(folder: &Path, groups: u32) -> bool {
-    let mut folders = (1..groups).flat_map(|group| folder.join(group.to_string()).read_dir());
-    folders.any(|mut files| files.next().is_some())
+/// Whether one of the groups `0..groups` has a file in the cold directory. The directory of a group outlives its last file.
+pub(crate) fn has_files(directory: &Path, groups: u32) -> bool {
+    let mut directories =
+        (1..groups).flat_map(|group| directory.join(group.to_string()).read_dir());
+    directories.any(|mut files| files.next().is_some())
 }
 
 /// The table of a row or of a chunk, by its stored key.

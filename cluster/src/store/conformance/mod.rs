@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use self::moving::MovingEngine;
-use super::disk::{DiskEngine, LOG_FOLDER};
+use super::disk::{DiskEngine, LOG_DIRECTORY};
 use super::log::GroupLog;
 use super::log::flusher::Flusher;
 use super::memory::MemoryEngine;
 use super::state::rows::StateRows;
 use super::{FaultHook, KEY_LIMIT, KeySpace, KeyValueEngine, VALUE_LIMIT, is_damaged, keys};
 
-/// An engine under test, and the temporary folder of its files, if it has any.
+/// An engine under test, and the temporary directory of its files, if it has any.
 struct TestEngine {
     engine: Arc<dyn KeyValueEngine>,
     dir: Option<tempfile::TempDir>,
@@ -25,14 +25,14 @@ impl TestEngine {
     }
 
     fn disk() -> Self {
-        Self::in_folder(tempfile::tempdir().unwrap())
+        Self::in_directory(tempfile::tempdir().unwrap())
     }
 
     /// An engine with the database of format 3.
     fn shared_disk() -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-        Self::in_folder(dir)
+        Self::in_directory(dir)
     }
 
     fn cold() -> Self {
@@ -40,7 +40,7 @@ impl TestEngine {
         Self { engine: Arc::new(MovingEngine::open(dir.path())), dir: Some(dir) }
     }
 
-    fn in_folder(dir: tempfile::TempDir) -> Self {
+    fn in_directory(dir: tempfile::TempDir) -> Self {
         let engine = Arc::new(DiskEngine::for_test(dir.path()));
         Self { engine, dir: Some(dir) }
     }
@@ -49,8 +49,8 @@ impl TestEngine {
     fn reopen(self) -> Self {
         let Some(dir) = self.dir else { return self };
         self.engine.close();
-        match dir.path().join(LOG_FOLDER).exists() {
-            true => Self::in_folder(dir),
+        match dir.path().join(LOG_DIRECTORY).exists() {
+            true => Self::in_directory(dir),
             false => Self { engine: Arc::new(MovingEngine::open(dir.path())), dir: Some(dir) },
         }
     }

@@ -14,14 +14,14 @@ use crate::store::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch};
 pub(super) struct MovingEngine(SledEngine);
 
 impl MovingEngine {
-    pub(super) fn open(folder: &Path) -> Self {
+    pub(super) fn open(directory: &Path) -> Self {
         let cold = ColdOptions {
             tables: Vec::from_iter(0..=u8::MAX).leak(),
             move_bytes: 64 << 10,
             ..Default::default()
         };
         let options = DatabaseOptions { cold, ..DatabaseOptions::for_test(3) };
-        let engine = SledEngine::open(folder, options).unwrap();
+        let engine = SledEngine::open(directory, options).unwrap();
         let tier = engine.cold_tier().unwrap();
         tier.allow_moves();
         tier.groups().iter().for_each(|group| group.end_check().unwrap());

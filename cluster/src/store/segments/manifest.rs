@@ -32,8 +32,9 @@ impl Manifest {
         Self { first: 1, last: 1, segment_bytes, salt: RandomState::new().hash_one(()) }
     }
 
-    pub(super) fn read(folder: &Path) -> io::Result<Self> {
-        Self::read_file(&folder.join(NAME)).or_else(|error| Self::from_copy(folder).ok_or(error))
+    pub(super) fn read(directory: &Path) -> io::Result<Self> {
+        Self::read_file(&directory.join(NAME))
+            .or_else(|error| Self::from_copy(directory).ok_or(error))
     }
 
     fn read_file(path: &Path) -> io::Result<Self> {
@@ -43,29 +44,32 @@ impl Manifest {
         }
     }
 
-    /// The copy names the segments of the last start. The folder shows which segments exist now.
-    fn from_copy(folder: &Path) -> Option<Self> {
-        let copy = Self::read_file(&folder.join(COPY)).ok()?;
+    /// The copy names the segments of the last start. The directory shows which segments exist now.
+    fn from_copy(directory: &Path) -> Option<Self> {
+        let copy = Self::read_file(&directory.join(COPY)).ok()?;
         let number = |name: &str| name.strip_suffix(".segment")?.parse().ok();
-        let files = fs::read_dir(folder).ok()?;
+        let files = fs::read_dir(directory).ok()?;
         let numbers: Vec<u64> =
             files.filter_map(|file| number(file.ok()?.file_name().to_str()?)).collect();
         let (first, last) = (*numbers.iter().min()?, *numbers.iter().max()?);
         Some(Self { first: first.max(copy.first), last: last.max(copy.last), ..copy })
     }
 
-    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
-        self.write_file(folder, NAME)
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
+        self.write_file(directory, NAME)
     }
 
     /// Writes the manifest and its copy, if they differ from this value.
-    pub(super) fn repair(&self, folder: &Path) -> io::Result<()> {
-        let differs = |name: &&str| Self::read_file(&folder.join(name)).ok() != Some(*self);
-        [NAME, COPY].into_iter().filter(differs).try_for_each(|name| self.write_file(folder, name))
+    pub(super) fn repair(&self, directory: &Path) -> io::Result<()> {
+        let differs = |name: &&str| Self::read_file(&directory.join(name)).ok() != Some(*self);
+        [NAME, COPY]
+            .into_iter()
+            .filter(differs)
+            .try_for_each(|name| self.write_file(directory, name))
     }
 
-    fn write_file(&self, folder: &Path, name: &str) -> io::Result<()> {
-        replace_file(folder, name, &serde_json::to_vec(&(self, self.checksum()))?)
+    fn write_file(&self, directory: &Path, name: &str) -> io::Result<()> {
+        replace_file(directory, name, &serde_json::to_vec(&(self, self.checksum()))?)
     }
 
     fn checksum(&self) -> u64 {
@@ -78,17 +82,17 @@ impl Manifest {
     }
 }
 
-pub(super) fn segment_path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("{number:010}.segment"))
+pub(super) fn segment_path(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{number:010}.segment"))
 }
 
-/// Returns the first missing file of the log in `folder`. Changes nothing.
-pub(crate) fn missing_file(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let manifest = match Manifest::read(folder) {
-        Err(_) if !has_content(&folder.join(NAME))? => return Ok(Some(folder.join(NAME))),
+/// Returns the first missing file of the log in `directory`. Changes nothing.
+pub(crate) fn missing_file(directory: &Path) -> io::Result<Option<PathBuf>> {
+    let manifest = match Manifest::read(directory) {
+        Err(_) if !has_content(&directory.join(NAME))? => return Ok(Some(directory.join(NAME))),
         manifest => manifest?,
     };
-    for path in (manifest.first..=manifest.last).map(|number| segment_path(folder, number)) {
+    for path in (manifest.first..=manifest.last).map(|number| segment_path(directory, number)) {
         if !has_content(&path)? {
             return Ok(Some(path));
         }

@@ -51,7 +51,7 @@ pub(crate) struct SegmentLog {
 }
 
 struct OpenLog {
-    folder: PathBuf,
+    directory: PathBuf,
     manifest: Manifest,
     index: Index,
     newest: Arc<File>,
@@ -69,29 +69,29 @@ struct OpenLog {
 
 impl SegmentLog {
     /// Creates an empty log, and deletes the segments of an earlier one. Keeps other files, because an operator may have
-    /// used the name of the folder for log messages.
-    pub(crate) fn create(folder: &Path, segment_bytes: usize) -> io::Result<Self> {
-        fs::create_dir_all(folder)?;
-        for file in fs::read_dir(folder)? {
+    /// used the name of the directory for log messages.
+    pub(crate) fn create(directory: &Path, segment_bytes: usize) -> io::Result<Self> {
+        fs::create_dir_all(directory)?;
+        for file in fs::read_dir(directory)? {
             let path = file?.path();
             if path.extension().is_some_and(|extension| extension == "segment") {
                 platform::remove_file(path)?;
             }
         }
-        create_newest_segment(folder, &Manifest::new(segment_bytes))?;
-        folder.parent().map_or(Ok(()), sync_dir)?;
-        Self::open(folder)
+        create_newest_segment(directory, &Manifest::new(segment_bytes))?;
+        directory.parent().map_or(Ok(()), sync_dir)?;
+        Self::open(directory)
     }
 
     /// Opens an existing log. If the log is damaged, this function fails and changes nothing.
-    pub(crate) fn open(folder: &Path) -> io::Result<Self> {
-        let manifest = Manifest::read(folder)?;
+    pub(crate) fn open(directory: &Path) -> io::Result<Self> {
+        let manifest = Manifest::read(directory)?;
         let (mut index, mut end) = (Index::default(), SegmentEnd::default());
         for number in manifest.first..=manifest.last {
-            end = recovery::read_segment(folder, &manifest, number, &mut index)?;
+            end = recovery::read_segment(directory, &manifest, number, &mut index)?;
         }
         let newest = files::open(
-            &segment_path(folder, manifest.last),
+            &segment_path(directory, manifest.last),
             File::options().read(true).write(true),
         )?;
         let SegmentEnd { last_frame, torn } = end;
@@ -100,12 +100,12 @@ impl SegmentLog {
         write_zeros(&newest, torn.clone())?;
         // A killed process may have written a frame or the manifest without a sync.
         host::sync_data(&newest)?;
-        sync_dir(folder)?;
-        manifest.repair(folder)?;
+        sync_dir(directory)?;
+        manifest.repair(directory)?;
         // A crash may have interrupted the deletion of a segment.
-        let _ = fs::remove_file(segment_path(folder, manifest.first - 1));
+        let _ = fs::remove_file(segment_path(directory, manifest.first - 1));
         let open = OpenLog {
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             manifest,
             index,
             newest: Arc::new(newest),
@@ -195,8 +195,8 @@ impl SegmentLog {
     }
 
     pub(crate) fn size_on_disk(&self) -> io::Result<u64> {
-        let folder = self.lock()?.folder.clone();
-        let files = fs::read_dir(folder)?;
+        let directory = self.lock()?.directory.clone();
+        let files = fs::read_dir(directory)?;
         Ok(files.filter_map(|file| platform::occupied_bytes(&file.ok()?.path()).ok()).sum())
     }
 
@@ -221,7 +221,7 @@ impl OpenLog {
         if segment != self.manifest.last {
             let file = match self.last_read.take() {
                 Some((number, file)) if number == segment => file,
-                _ => File::open(segment_path(&self.folder, segment))?,
+                _ => File::open(segment_path(&self.directory, segment))?,
             };
             file.read_exact_at(&mut value, offset as u64)?;
             self.last_read = Some((segment, file));
@@ -252,7 +252,7 @@ impl OpenLog {
         self.write_frame()?;
         host::sync_data(&self.newest)?;
         self.manifest.last += 1;
-        self.newest = Arc::new(create_newest_segment(&self.folder, &self.manifest)?);
+        self.newest = Arc::new(create_newest_segment(&self.directory, &self.manifest)?);
         (self.end, self.allocated) = (0, 0);
         Ok(())
     }
@@ -282,19 +282,19 @@ impl OpenLog {
     fn delete_oldest(&mut self) -> io::Result<()> {
         self.last_read = None;
         self.manifest.first += 1;
-        self.manifest.write(&self.folder)?;
-        platform::remove_file(segment_path(&self.folder, self.manifest.first - 1))
+        self.manifest.write(&self.directory)?;
+        platform::remove_file(segment_path(&self.directory, self.manifest.first - 1))
     }
 }
 
 /// Creates the last segment of `manifest`, and then stores the manifest.
-fn create_newest_segment(folder: &Path, manifest: &Manifest) -> io::Result<File> {
-    let file = files::create(&segment_path(folder, manifest.last))?;
+fn create_newest_segment(directory: &Path, manifest: &Manifest) -> io::Result<File> {
+    let file = files::create(&segment_path(directory, manifest.last))?;
     // The file has its full length from the beginning, so that a start recognizes a shortened file.
     file.set_len(manifest.segment_bytes as u64)?;
     host::sync_all(&file)?;
-    sync_dir(folder)?;
-    manifest.write(folder)?;
+    sync_dir(directory)?;
+    manifest.write(directory)?;
     Ok(file)
 }
 

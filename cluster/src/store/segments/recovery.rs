@@ -23,12 +23,12 @@ pub(super) struct SegmentEnd {
 
 /// Adds the changes in a segment to `index`.
 pub(super) fn read_segment(
-    folder: &Path,
+    directory: &Path,
     manifest: &Manifest,
     number: u64,
     index: &mut Index,
 ) -> io::Result<SegmentEnd> {
-    let path = segment_path(folder, number);
+    let path = segment_path(directory, number);
     let bytes = fs::read(&path)?;
     let frame_at = |offset| frame::read(&bytes[offset..], manifest.tag(number, offset));
     let (mut end, mut last_frame) = (0, &[][..]);

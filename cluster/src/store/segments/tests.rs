@@ -155,7 +155,7 @@ fn value_that_changes_after_the_start_is_not_returned() {
     assert!(is_damaged(&log.get(&[0]).unwrap_err()));
 }
 
-/// A folder with the name of a new file interrupts a change of the segments, like a crash or a full disk.
+/// A directory with the name of a new file interrupts a change of the segments, like a crash or a full disk.
 #[test]
 fn interrupted_change_of_the_segments_loses_nothing() {
     for (blocked, deletes_oldest) in

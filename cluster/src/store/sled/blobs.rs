@@ -19,14 +19,14 @@ use crate::{host, platform};
 type Versions = HashMap<PathBuf, (u64, SystemTime)>;
 
 pub(super) struct Blobs {
-    folder: PathBuf,
+    directory: PathBuf,
     /// The durable blobs, or the first failure. After a failure, a sync could succeed without the data.
     synced: Mutex<io::Result<Versions>>,
 }
 
 impl Blobs {
     pub(super) fn of(database: &Path) -> Self {
-        Self { folder: database.join("blobs"), synced: Mutex::new(Ok(Versions::new())) }
+        Self { directory: database.join("blobs"), synced: Mutex::new(Ok(Versions::new())) }
     }
 
     /// Makes all blobs and their names durable.
@@ -40,7 +40,7 @@ impl Blobs {
 
     fn sync_changes(&self, earlier: &Versions) -> io::Result<Versions> {
         let mut versions = Versions::new();
-        for entry in if_found(fs::read_dir(&self.folder))?.into_iter().flatten() {
+        for entry in if_found(fs::read_dir(&self.directory))?.into_iter().flatten() {
             let path = entry?.path();
             let Some(metadata) = if_found(fs::metadata(&path))? else { continue };
             let version = (metadata.len(), metadata.modified()?);
@@ -52,13 +52,13 @@ impl Blobs {
             versions.insert(path, version);
         }
         if versions != *earlier {
-            if_found(sync_dir(&self.folder))?;
+            if_found(sync_dir(&self.directory))?;
         }
         Ok(versions)
     }
 }
 
-/// sled can delete a blob at any time, and a new database has no folder for them yet.
+/// sled can delete a blob at any time, and a new database has no directory for them yet.
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -74,8 +74,8 @@ mod tests {
     fn new_blob_with_an_old_name_and_length_is_synced_and_a_failure_stays() {
         let dir = tempfile::tempdir().unwrap();
         let blobs = Blobs::of(dir.path());
-        let blob = blobs.folder.join("1");
-        fs::create_dir(&blobs.folder).unwrap();
+        let blob = blobs.directory.join("1");
+        fs::create_dir(&blobs.directory).unwrap();
         fs::write(&blob, "").unwrap();
         blobs.sync().unwrap();
 

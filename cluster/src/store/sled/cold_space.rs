@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::SledEngine;
 use super::compaction::pause_after;
-use super::folders::shard_of;
+use super::directories::shard_of;
 use crate::store::KeySpace;
 use crate::store::cold::ColdGroup;
 use crate::store::space::{DiskSpace as _, RowTotals, Urgency};
@@ -95,12 +95,12 @@ impl SledEngine {
     pub(crate) fn move_rows(&self, group: u32) -> io::Result<()> {
         let options =
             super::compaction::CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
-        self.compact_shard(&mut self.folders.lock(), KeySpace::State(group).shard(), options)?
+        self.compact_shard(&mut self.directories.lock(), KeySpace::State(group).shard(), options)?
     }
 
     #[cfg(test)]
     pub(crate) fn move_deletions_of(&self, group: u32) -> io::Result<u64> {
-        self.move_deletions(&self.folders.lock(), KeySpace::State(group).shard(), false)
+        self.move_deletions(&self.directories.lock(), KeySpace::State(group).shard(), false)
     }
 
     pub(super) fn can_merge_free_space(&self) -> bool {

@@ -17,7 +17,7 @@ use parking_lot::RwLockWriteGuard;
 use sled::IVec;
 
 use super::database::Database;
-use super::folders::Folders;
+use super::directories::Directories;
 use super::table::Table;
 use super::tree::Row;
 use super::usage::copy_bytes;
@@ -90,21 +90,21 @@ impl SledEngine {
     /// After an outer error, the engine must not be used any more.
     pub(super) fn compact_shard(
         &self,
-        folders: &mut Folders,
+        directories: &mut Directories,
         number: usize,
         options: CopyOptions,
     ) -> io::Result<io::Result<()>> {
         let shard = &self.shards[number];
         let make_room = |bytes| self.make_room_for_copy(bytes);
-        let copied = self.copy_shard(folders, number, options, &make_room);
+        let copied = self.copy_shard(directories, number, options, &make_room);
         *shard.changed.lock() = None;
         let result = match copied {
             Ok(ShardCopy { database, mut current, moves }) => {
                 // If the switch fails, it is unknown which database is current. So the shard has none until then.
                 let old = current.take();
                 moves.values().for_each(Move::keep_files);
-                folders.finish(number)?;
-                moves.into_values().for_each(|it| it.publish(folders.current(number)));
+                directories.finish(number)?;
+                moves.into_values().for_each(|it| it.publish(directories.current(number)));
                 *current = Some(Arc::new(database));
                 drop(current);
                 close_if_unused(old);
@@ -112,7 +112,7 @@ impl SledEngine {
             }
             Err(error) => Err(error),
         };
-        if let Err(error) = folders.remove_unused() {
+        if let Err(error) = directories.remove_unused() {
             tracing::warn!(%error, "cannot delete an old database; the next start tries again");
         }
         Ok(result)
@@ -128,15 +128,15 @@ impl SledEngine {
 
     pub(super) fn copy_shard<'a>(
         &'a self,
-        folders: &Folders,
+        directories: &Directories,
         number: usize,
         options: CopyOptions,
         make_room: MakeRoom<'a>,
     ) -> io::Result<ShardCopy<'a>> {
         let shard = &self.shards[number];
         self.reserve.lend(0)?;
-        let folder = folders.begin(number)?;
-        let new = shard.open_database(&folder)?;
+        let directory = directories.begin(number)?;
+        let new = shard.open_database(&directory)?;
         let begin_move =
             |space: &KeySpace| Some((*space, self.cold.group(*space)?.begin_move(make_room)));
         let moves = shard.spaces.iter().filter_map(begin_move).collect();
@@ -155,7 +155,7 @@ impl SledEngine {
             bytes: 0,
             copied,
         };
-        match compaction.run(&folder) {
+        match compaction.run(&directory) {
             Ok((current, moves)) => Ok(ShardCopy { database: new, current, moves }),
             Err(error) => {
                 new.close();
@@ -166,14 +166,14 @@ impl SledEngine {
 }
 
 impl<'a> Compaction<'a, '_> {
-    /// `folder` is the folder of the new database.
-    fn run(mut self, folder: &Path) -> io::Result<(BlockedShard<'a>, Moves<'a>)> {
+    /// `directory` is the directory of the new database.
+    fn run(mut self, directory: &Path) -> io::Result<(BlockedShard<'a>, Moves<'a>)> {
         for space in &self.shard.spaces {
             if Some(*space) != self.options.dropped {
                 self.copy_all(*space)?;
             }
         }
-        self.moves.values_mut().try_for_each(|it| it.store(folder))?;
+        self.moves.values_mut().try_for_each(|it| it.store(directory))?;
         let mut rounds = 0;
         while self.copy_changed()? > FINAL_KEYS {
             rounds += 1;

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use sled::Db;
 
 use super::blobs::Blobs;
-use super::folders::ROWS;
+use super::directories::ROWS;
 use super::table::{Table, TreeTable};
 use super::tree::to_io;
 use crate::store::files::{self, sync_dir};
@@ -42,7 +42,7 @@ pub(super) type Tables = BTreeMap<KeySpace, Arc<dyn Table>>;
 pub(super) struct Database {
     db: Db,
     tables: Tables,
-    folder: PathBuf,
+    directory: PathBuf,
     file: File,
     blobs: Arc<Blobs>,
     /// sled also syncs by itself, and then overwrites the pages that a blob has replaced.
@@ -55,9 +55,13 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database of a shard in `folder`, and syncs it.
-    pub(super) fn open(folder: &Path, spaces: &[KeySpace], cache_bytes: u64) -> io::Result<Self> {
-        Self::open_with(folder, cache_bytes, Sharing::OneShard, |db| {
+    /// Opens or creates the database of a shard in `directory`, and syncs it.
+    pub(super) fn open(
+        directory: &Path,
+        spaces: &[KeySpace],
+        cache_bytes: u64,
+    ) -> io::Result<Self> {
+        Self::open_with(directory, cache_bytes, Sharing::OneShard, |db| {
             let mut tables = Tables::new();
             for space in spaces {
                 tables.insert(*space, Arc::new(TreeTable::open(db, *space)?));
@@ -67,15 +71,17 @@ impl Database {
     }
 
     pub(super) fn open_with(
-        folder: &Path,
+        directory: &Path,
         cache_bytes: u64,
         sharing: Sharing,
         open_tables: impl FnOnce(&Db) -> io::Result<Tables>,
     ) -> io::Result<Self> {
         // Windows cannot lock a file that is open only for appends.
-        let file =
-            files::open(&folder.join(ROWS), File::options().create(true).read(true).append(true))?;
-        let blobs = Arc::new(Blobs::of(folder));
+        let file = files::open(
+            &directory.join(ROWS),
+            File::options().create(true).read(true).append(true),
+        )?;
+        let blobs = Arc::new(Blobs::of(directory));
         let _before_sync = BeforeSync::new(&file, {
             let blobs = blobs.clone();
             move || blobs.sync()
@@ -83,26 +89,26 @@ impl Database {
         // A killed process may have left unsynced writes. sled will overwrite the pages that they have replaced.
         blobs.sync()?;
         file.sync_data()?;
-        let db = match open_sled(folder, cache_bytes, sharing) {
+        let db = match open_sled(directory, cache_bytes, sharing) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                remove_derived_files(folder)?;
+                remove_derived_files(directory)?;
                 tracing::warn!(
-                    path = %folder.display(),
+                    path = %directory.display(),
                     %error,
                     "the database does not open, so the node builds its page table again"
                 );
-                open_sled(folder, cache_bytes, sharing)?
+                open_sled(directory, cache_bytes, sharing)?
             }
             opened => opened?,
         };
         let tables = open_tables(&db)?;
         db.flush().map_err(to_io)?;
         file.sync_all()?;
-        sync_dir(folder)?;
-        folder.parent().map_or(Ok(()), sync_dir)?;
+        sync_dir(directory)?;
+        directory.parent().map_or(Ok(()), sync_dir)?;
         let (writes, synced) = (AtomicU64::new(0), Mutex::new(Ok(0)));
-        let folder = folder.to_owned();
-        Ok(Self { db, tables, folder, file, blobs, _before_sync, sharing, writes, synced })
+        let directory = directory.to_owned();
+        Ok(Self { db, tables, directory, file, blobs, _before_sync, sharing, writes, synced })
     }
 
     pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<dyn Table>> {
@@ -137,35 +143,35 @@ impl Database {
     }
 
     pub(super) fn file_of_rows(&self) -> PathBuf {
-        self.folder.join(ROWS)
+        self.directory.join(ROWS)
     }
 
     /// Size of the files in bytes. Blobs do not count: sled keeps replaced ones, but a copy would have as many.
     pub(super) fn size(&self) -> u64 {
-        let files = fs::read_dir(&self.folder).into_iter().flatten();
-        // On Windows, the entry of a folder has an old size while the file is open.
+        let files = fs::read_dir(&self.directory).into_iter().flatten();
+        // On Windows, the entry of a directory has an old size while the file is open.
         let files = files.filter_map(|file| fs::metadata(file.ok()?.path()).ok());
         files.filter(fs::Metadata::is_file).map(|file| file.len()).sum()
     }
 
-    /// Closes the database. When this method returns, the folder can be opened again.
+    /// Closes the database. When this method returns, the directory can be opened again.
     pub(super) fn close(self) {
         let Self { db, tables, file, .. } = self;
         drop((db, tables));
         // Scans and background jobs of sled can keep the database and its file lock for a short time. Therefore this
-        // method waits for the file lock. Otherwise the next process that opens the folder would fail.
+        // method waits for the file lock. Otherwise the next process that opens the directory would fail.
         if let Err(error) = file.lock() {
             tracing::warn!(%error, "cannot check whether sled has released the database file");
         }
     }
 }
 
-fn open_sled(folder: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db> {
+fn open_sled(directory: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db> {
     let interval = (sharing == Sharing::AllShards).then_some(CLEANER_INTERVAL_MS);
     let config =
-        sled::Config::new().path(folder).cache_capacity(cache_bytes).flush_every_ms(interval);
+        sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(interval);
     // For some kinds of corrupt data, sled panics instead of returning an error.
-    platform::when_released(folder, || match catch_unwind(AssertUnwindSafe(|| config.open())) {
+    platform::when_released(directory, || match catch_unwind(AssertUnwindSafe(|| config.open())) {
         // sled reports a damaged file `conf` in this way.
         Ok(Err(sled::Error::Unsupported(text))) => Err(damaged(text)),
         Ok(result) => result.map_err(to_io),
@@ -174,8 +180,8 @@ fn open_sled(folder: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db
 }
 
 /// Deletes sled's settings and the snapshots of its page table. sled writes both again from the file of the rows.
-fn remove_derived_files(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn remove_derived_files(directory: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_name().to_str().is_some_and(|it| it == "conf" || it.starts_with("snap.")) {
             platform::remove_file(entry.path())?;
@@ -190,8 +196,8 @@ mod tests {
 
     const STATE: KeySpace = KeySpace::State(0);
 
-    fn open(folder: &Path) -> Database {
-        Database::open(folder, &[STATE], 16 << 20).unwrap()
+    fn open(directory: &Path) -> Database {
+        Database::open(directory, &[STATE], 16 << 20).unwrap()
     }
 
     fn put(database: &Database, key: u32) {

@@ -9,16 +9,16 @@ use std::time::Instant;
 
 use super::compaction::{ROWS_PER_STEP, pause_after};
 use super::database::Database;
-use super::folders::Folders;
+use super::directories::Directories;
 use super::{Shard, SledEngine};
 use crate::store::cold::Move;
 use crate::store::{KeySpace, keys};
 
 impl SledEngine {
-    /// Returns the size of the cold rows that have died. The lock of the folders keeps a compaction from replacing the database.
+    /// Returns the size of the cold rows that have died. The lock of the directories keeps a compaction from replacing the database.
     pub(super) fn move_deletions(
         &self,
-        _folders: &Folders,
+        _directories: &Directories,
         shard: usize,
         is_slow: bool,
     ) -> io::Result<u64> {

@@ -8,7 +8,7 @@
 //! - [`blobs`]: syncs the files of large pages;
 //! - [`table`]: the rows of one key space in a database;
 //! - [`tree`]: reads a sled tree;
-//! - [`folders`]: the folders of the databases, and which of them are current;
+//! - [`directories`]: the directories of the databases, and which of them are current;
 //! - [`usage`]: decides when a shard is compacted;
 //! - [`compaction`]: copies the rows of a shard into a new database;
 //! - [`deletions`]: moves only the deletions of a shard to its cold files;
@@ -22,7 +22,7 @@ mod cold_space;
 mod compaction;
 mod database;
 mod deletions;
-pub(crate) mod folders;
+pub(crate) mod directories;
 mod legacy;
 mod snapshot_space;
 mod space;
@@ -43,12 +43,12 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use self::database::{Database, Sharing};
-use self::folders::{Folders, shard_count, shard_of};
-pub(crate) use self::folders::{LOG_ENDS, STARTS, missing_file};
+use self::directories::{Directories, shard_count, shard_of};
+pub(crate) use self::directories::{LOG_ENDS, STARTS, missing_file};
 use self::space::SpaceState;
 use self::table::Table;
-use super::cold::{self, COLD_FOLDER, ColdTier};
-use super::disk::{DATABASE_FOLDER, DatabaseOptions};
+use super::cold::{self, COLD_DIRECTORY, ColdTier};
+use super::disk::{DATABASE_DIRECTORY, DatabaseOptions};
 use super::reserve::Reserve;
 use super::slow_reads::lock_for_reading;
 use super::space::DiskSpace;
@@ -59,7 +59,7 @@ pub(crate) struct SledEngine {
     shards: Vec<Shard>,
     cold: ColdTier,
     /// A compaction holds this lock.
-    folders: Mutex<Folders>,
+    directories: Mutex<Directories>,
     reserve: Reserve,
     space: SpaceState,
     /// True if the node is stopping. A running compaction then ends.
@@ -75,12 +75,12 @@ struct Shard {
     changed: Mutex<Option<BTreeSet<(KeySpace, Vec<u8>)>>>,
 }
 
-/// Opens or creates the databases in a data folder.
+/// Opens or creates the databases in a data directory.
 pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Box<dyn KeyValueEngine>> {
-    let folders = Folders::open(&data.join(DATABASE_FOLDER), options.groups)?;
-    Ok(match folders.shared() {
-        Some(shared) => Box::new(legacy::SharedEngine::open(data, options, folders, &shared)?),
-        None => Box::new(SledEngine::with_folders(data, options, folders, None)?),
+    let directories = Directories::open(&data.join(DATABASE_DIRECTORY), options.groups)?;
+    Ok(match directories.shared() {
+        Some(shared) => Box::new(legacy::SharedEngine::open(data, options, directories, &shared)?),
+        None => Box::new(SledEngine::with_directories(data, options, directories, None)?),
     })
 }
 
@@ -91,26 +91,26 @@ fn spaces(groups: u32) -> impl Iterator<Item = KeySpace> {
 
 /// The part of the cache that the databases get. The rest is for cold files.
 fn database_cache_bytes(data: &Path, options: DatabaseOptions) -> u64 {
-    let has_cold_rows =
-        !options.cold.tables.is_empty() || cold::has_files(&data.join(COLD_FOLDER), options.groups);
+    let has_cold_rows = !options.cold.tables.is_empty()
+        || cold::has_files(&data.join(COLD_DIRECTORY), options.groups);
     options.cache_bytes / if has_cold_rows { 2 } else { 1 }
 }
 
 impl SledEngine {
     #[cfg(test)]
     pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
-        let folders = Folders::open(&data.join(DATABASE_FOLDER), options.groups)?;
-        Self::with_folders(data, options, folders, None)
+        let directories = Directories::open(&data.join(DATABASE_DIRECTORY), options.groups)?;
+        Self::with_directories(data, options, directories, None)
     }
 
-    /// The shards without a folder get the database `shared`.
-    fn with_folders(
+    /// The shards without a directory get the database `shared`.
+    fn with_directories(
         data: &Path,
         options: DatabaseOptions,
-        folders: Folders,
+        directories: Directories,
         shared: Option<&Arc<Database>>,
     ) -> io::Result<Self> {
-        let (groups, cold_folder) = (options.groups, data.join(COLD_FOLDER));
+        let (groups, cold_directory) = (options.groups, data.join(COLD_DIRECTORY));
         let cache_bytes = database_cache_bytes(data, options);
         let count = shard_count(groups);
         let open_shard = |number: usize| {
@@ -122,8 +122,8 @@ impl SledEngine {
                 database: RwLock::new(shared.cloned()),
                 changed: Mutex::default(),
             };
-            if let Some(folder) = folders.own(number) {
-                shard.database = RwLock::new(Some(Arc::new(shard.open_database(&folder)?)));
+            if let Some(directory) = directories.own(number) {
+                shard.database = RwLock::new(Some(Arc::new(shard.open_database(&directory)?)));
             }
             Ok(shard)
         };
@@ -138,13 +138,14 @@ impl SledEngine {
             let opened = threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked));
             std::iter::once(Ok(first)).chain(opened).collect::<io::Result<Vec<_>>>()
         })?;
-        let databases = (1..groups).map(|group| folders.current(shard_of(group))).collect();
-        let cold = ColdTier::open(&cold_folder, databases, options.cold, options.cache_bytes / 2)?;
-        folders.remove_unused()?;
+        let databases = (1..groups).map(|group| directories.current(shard_of(group))).collect();
+        let cold =
+            ColdTier::open(&cold_directory, databases, options.cold, options.cache_bytes / 2)?;
+        directories.remove_unused()?;
         Ok(Self {
             shards,
             cold,
-            folders: Mutex::new(folders),
+            directories: Mutex::new(directories),
             reserve: Reserve::new(data),
             space: SpaceState::new(groups),
             is_stopping: AtomicBool::new(false),
@@ -158,8 +159,8 @@ impl SledEngine {
 }
 
 impl Shard {
-    fn open_database(&self, folder: &Path) -> io::Result<Database> {
-        Database::open(folder, &self.spaces, self.cache_bytes)
+    fn open_database(&self, directory: &Path) -> io::Result<Database> {
+        Database::open(directory, &self.spaces, self.cache_bytes)
     }
 
     fn with_database<T>(&self, f: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
@@ -274,7 +275,7 @@ impl KeyValueEngine for SledEngine {
     fn close(&self) {
         self.is_stopping.store(true, Ordering::Release);
         // A running compaction holds this lock, and ends soon.
-        let _folders = self.folders.lock();
+        let _directories = self.directories.lock();
         self.cold.close();
         for shard in &self.shards {
             // The close waits for running scans, and these may read from the shard. So its lock must be free by then.

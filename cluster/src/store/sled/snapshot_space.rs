@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use super::SledEngine;
 use super::compaction::CopyOptions;
-use super::folders::shard_of;
+use super::directories::shard_of;
 use super::space::rows_of;
 use super::usage::{SizeHistory, Usage, copy_bytes};
 use crate::store::space::{RowTotals, SnapshotRows, SnapshotSpace};
@@ -80,7 +80,7 @@ impl SnapshotSpace for SledEngine {
         }
         let dropped = Some(KeySpace::State(group));
         let options = CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped };
-        match self.compact_shard(&mut self.folders.lock(), shard, options)? {
+        match self.compact_shard(&mut self.directories.lock(), shard, options)? {
             Ok(()) => {
                 let (groups, histories) = &mut *self.space.rows.lock();
                 groups[group as usize] = RowTotals::default();

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::SledEngine;
 use super::cold_space::Merged;
 use super::database::Sharing;
-use super::folders::{shard_count, shard_of};
+use super::directories::{shard_count, shard_of};
 use super::usage::{EMPTY_BYTES, SizeHistory, Usage, copy_bytes};
 use crate::store::backoff::Backoff;
 use crate::store::cold::ColdGroup;
@@ -113,7 +113,7 @@ impl SledEngine {
         if self.is_stopping.load(Ordering::Acquire) || !self.is_full(disk) {
             return false;
         }
-        self.folders.is_locked()
+        self.directories.is_locked()
             || self.best_step(Urgency::Full, disk).is_some()
             || self.can_merge_free_space()
     }
@@ -257,11 +257,13 @@ impl DiskSpace for SledEngine {
 
     fn compact_if_full(&self) -> io::Result<bool> {
         let disk = self.reserve.disk().ok().filter(|it| self.is_full(*it));
-        let Some((disk, mut folders)) = disk.zip(self.folders.try_lock()) else { return Ok(false) };
+        let Some((disk, mut directories)) = disk.zip(self.directories.try_lock()) else {
+            return Ok(false);
+        };
         let Some((shard, step)) = self.best_step(Urgency::Full, disk) else {
             return Ok(self.merge_cold_files(Urgency::Full) != Merged::Nothing);
         };
-        self.run_step(&mut folders, shard, step, false).map(|()| true)
+        self.run_step(&mut directories, shard, step, false).map(|()| true)
     }
 
     fn compact_all(&self) -> io::Result<io::Result<()>> {

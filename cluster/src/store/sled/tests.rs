@@ -129,7 +129,7 @@ fn copy_of_small_and_large_rows_fits_into_its_estimate() {
             .unwrap();
     }
     let copy =
-        engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED, &|_| Ok(())).unwrap().database;
+        engine.copy_shard(&engine.directories.lock(), 1, UNBOUNDED, &|_| Ok(())).unwrap().database;
 
     let bytes = expected.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
     let estimate = usage::copy_bytes(RowTotals { keys: 38_000, bytes });
@@ -145,7 +145,7 @@ fn compaction_is_abandoned_when_the_node_stops() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
     engine.stop();
-    engine.compact_shard(&mut engine.folders.lock(), 1, UNBOUNDED).unwrap().unwrap_err();
+    engine.compact_shard(&mut engine.directories.lock(), 1, UNBOUNDED).unwrap().unwrap_err();
     assert!(!dir.path().join("sled/shard-1.2").exists());
     assert_eq!(rows(&engine, STATE).len(), 400);
 }
@@ -167,7 +167,11 @@ fn old_database_stays_current_until_the_copy_is_complete() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine_with_few_live_rows(dir.path());
     // Simulates a process that was killed after the copy, before the new database became current.
-    engine.copy_shard(&engine.folders.lock(), 1, UNBOUNDED, &|_| Ok(())).unwrap().database.close();
+    engine
+        .copy_shard(&engine.directories.lock(), 1, UNBOUNDED, &|_| Ok(()))
+        .unwrap()
+        .database
+        .close();
     engine.write(STATE, vec![(b"later".to_vec(), Some(vec![1]))]).unwrap();
     engine.sync().unwrap();
     engine.close();
@@ -233,9 +237,9 @@ fn heartbeat_passes_a_reader_that_waits_for_the_last_round_of_a_compaction() {
         let (sender, blocked) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                let (folders, make_room) = (engine.folders.lock(), |_| Ok(()));
+                let (directories, make_room) = (engine.directories.lock(), |_| Ok(()));
                 let _copy =
-                    engine.copy_shard(&folders, STATE.shard(), UNBOUNDED, &make_room).unwrap();
+                    engine.copy_shard(&directories, STATE.shard(), UNBOUNDED, &make_room).unwrap();
                 sender.send(()).unwrap();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
                 runtime.unwrap().block_on(until("the heartbeat has run", async || has_run()));

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::SledEngine;
 use super::cold_space::Merged;
 use super::compaction::CopyOptions;
-use super::folders::Folders;
+use super::directories::Directories;
 use super::usage::{Step, Usage};
 use crate::metrics;
 use crate::store::backoff::Backoff;
@@ -38,7 +38,7 @@ impl SledEngine {
             return Ok(merged == Merged::Step);
         };
         let started = Instant::now();
-        self.run_step(&mut self.folders.lock(), shard, step, self.should_pause(urgency))?;
+        self.run_step(&mut self.directories.lock(), shard, step, self.should_pause(urgency))?;
         self.let_merges_catch_up(urgency, started.elapsed() * MERGE_SHARE);
         Ok(true)
     }
@@ -46,20 +46,22 @@ impl SledEngine {
     /// If the step fails, it is tried again after a backoff.
     pub(super) fn run_step(
         &self,
-        folders: &mut Folders,
+        directories: &mut Directories,
         shard: usize,
         step: Step,
         is_slow: bool,
     ) -> io::Result<()> {
         if step == Step::Copy {
-            let Err(error) = self.compact_own(folders, shard, 0, is_slow)? else { return Ok(()) };
+            let Err(error) = self.compact_own(directories, shard, 0, is_slow)? else {
+                return Ok(());
+            };
             if error.kind() == io::ErrorKind::FileTooLarge {
                 tracing::info!(shard, reason = %error, "stopped the compaction of the database");
             } else {
                 self.note_failure(shard, &error);
             }
         }
-        self.free_deleted_cold_rows(folders, shard, is_slow);
+        self.free_deleted_cold_rows(directories, shard, is_slow);
         Ok(())
     }
 
@@ -68,12 +70,14 @@ impl SledEngine {
         let mut usages = self.usages();
         // Each compaction makes room for the next one.
         usages.sort_by_key(|(_, usage)| usage.needed_bytes());
-        let (mut folders, mut result) = (self.folders.lock(), Ok(()));
+        let (mut directories, mut result) = (self.directories.lock(), Ok(()));
         for (shard, _) in usages {
             // Even a larger copy is useful, because the old file can contain purged payloads.
-            if let Err(error) = self.compact_own(&mut folders, shard, self.spare_bytes(), true)? {
+            if let Err(error) =
+                self.compact_own(&mut directories, shard, self.spare_bytes(), true)?
+            {
                 self.note_failure(shard, &error);
-                self.free_deleted_cold_rows(&folders, shard, true);
+                self.free_deleted_cold_rows(&directories, shard, true);
                 let remedy = match error.kind() {
                     io::ErrorKind::FileTooLarge => {
                         ": purge more instances, or make the disk larger"
@@ -90,7 +94,7 @@ impl SledEngine {
     /// Compacts a shard with its own database. The copy may be larger than the original by `growth_bytes`.
     fn compact_own(
         &self,
-        folders: &mut Folders,
+        directories: &mut Directories,
         shard: usize,
         growth_bytes: u64,
         is_slow: bool,
@@ -100,7 +104,7 @@ impl SledEngine {
         let max_bytes = before.needed_bytes().max(before.file_bytes).saturating_add(growth_bytes);
         let (started, options) =
             (Instant::now(), CopyOptions { max_bytes, is_slow, dropped: None });
-        let compacted = self.with_reserve(|| self.compact_shard(folders, shard, options))?;
+        let compacted = self.with_reserve(|| self.compact_shard(directories, shard, options))?;
         let Some(after) = self.usage(shard) else { return Ok(compacted) };
         // The copy may contain the space of rows that were deleted meanwhile.
         let rows = if after.rows.bytes > before.rows.bytes { after.rows } else { before.rows };
@@ -134,10 +138,10 @@ impl SledEngine {
         Ok(compacted)
     }
 
-    fn free_deleted_cold_rows(&self, folders: &Folders, shard: usize, is_slow: bool) {
+    fn free_deleted_cold_rows(&self, directories: &Directories, shard: usize, is_slow: bool) {
         let Some(before) = self.usage(shard) else { return };
         let was_damaged = self.has_cold_damage(shard);
-        match self.with_reserve(|| self.move_deletions(folders, shard, is_slow)) {
+        match self.with_reserve(|| self.move_deletions(directories, shard, is_slow)) {
             Ok(dead_bytes) => {
                 let Some(after) = self.usage(shard) else { return };
                 let history = &mut self.space.rows.lock().1[shard];

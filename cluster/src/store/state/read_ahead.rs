@@ -120,10 +120,10 @@ mod tests {
 
     #[test]
     fn a_file_waits_until_all_users_of_a_large_one_have_finished() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let [large, small] = [("large", 200), ("small", 50)].map(|(name, bytes)| {
-            std::fs::write(folder.path().join(name), vec![0; bytes]).unwrap();
-            folder.path().join(name)
+            std::fs::write(directory.path().join(name), vec![0; bytes]).unwrap();
+            directory.path().join(name)
         });
         let cache = ReadAhead::default();
         cache.set_cache_bytes(Some(99));

@@ -470,8 +470,8 @@ mod tests {
     /// An almost full disk allows one write at a time, so the installation needs the permit of the flush.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_flush_that_waits_for_an_installation_returns_its_permit() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine: Arc<dyn KeyValueEngine> = Arc::new(DiskEngine::for_test(folder.path()));
+        let directory = tempfile::tempdir().unwrap();
+        let engine: Arc<dyn KeyValueEngine> = Arc::new(DiskEngine::for_test(directory.path()));
         let rows = Arc::new(StateRows::new(Arc::clone(&engine), 1, FaultHook::default()));
         let (runtime, (done, installed)) =
             (tokio::runtime::Handle::current(), tokio::sync::oneshot::channel());

@@ -114,8 +114,8 @@ pub(crate) async fn start(storage: Storage, partitions: u32) -> (Node<Counters>,
     (within("the node starts", node).await.unwrap(), machine)
 }
 
-pub(crate) fn folder(path: &Path) -> Storage {
-    Storage::Folder(path.join("data"))
+pub(crate) fn directory(path: &Path) -> Storage {
+    Storage::Directory(path.join("data"))
 }
 
 pub(crate) async fn propose(partition: &Partition<Counters>, command: &str) -> String {

@@ -117,7 +117,7 @@ impl TcpCluster {
     pub(crate) fn storage(&self, id: u64) -> Storage {
         self.dir
             .as_ref()
-            .map_or(Storage::Memory, |dir| Storage::Folder(dir.path().join(id.to_string())))
+            .map_or(Storage::Memory, |dir| Storage::Directory(dir.path().join(id.to_string())))
     }
 
     /// Starts a node on a new port. In Kubernetes, a restarted pod also gets a new address.

@@ -5,7 +5,7 @@
 //! 2. Results still arrive in the inbox. The leader withdraws the activities that it has never sent.
 //! 3. The command after which nothing is open terminates the orchestration. So does the end of the grace.
 //!
-//! If the handler undoes, the end then waits for it too (`undoing.rs`).
+//! If the handler undoes, the end then waits for it too (`compensation.rs`).
 
 use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
@@ -22,7 +22,7 @@ use crate::state::message::TerminateMessage;
 use crate::state::tables::TASKS;
 use crate::state::{
     ActionKey, CancelRecord, CancelRequest, ChildRecord, InstanceKey, InstanceRecord, Phase,
-    Receipt, Request, TaskRecord, TerminationCascade, Undoing, Verdict,
+    PostponedEnd, Receipt, Request, TaskRecord, TerminationCascade, Verdict,
 };
 use crate::{Effect, Event, View, read};
 
@@ -111,7 +111,7 @@ impl Plan<'_> {
         at: &InstanceKey,
         mut record: InstanceRecord,
         request: CancelRequest,
-        end: Option<Undoing>,
+        end: Option<PostponedEnd>,
     ) {
         let mut receipt = (record.cancel().is_none() && !self.predates(Feature::AllDescendants))
             .then(|| Receipt {
@@ -145,7 +145,7 @@ impl Plan<'_> {
                 request
             }
         };
-        if request.undone_with.is_empty() && self.needs_undoing(at, &record) {
+        if request.undone_with.is_empty() && self.needs_compensation(at, &record) {
             request.undone_with.clone_from(&at.instance);
         }
         let cascade = TerminationCascade { output: None, cancel: Some(request) };
@@ -177,12 +177,12 @@ impl Plan<'_> {
         children
     }
 
-    /// Lets no worker get the open activities. One in its pause is closed without a result, so the handler sees it as unknown.
+    /// Lets no worker get the open activities. One in its backoff is closed without a result, so the handler sees it as unknown.
     pub(crate) fn stop_activities(&mut self, at: &InstanceKey, generation: u64) {
         let mut activities = Vec::new();
         for (item, task) in TASKS.with((at, generation)).rows(self.view) {
-            if read::is_paused(self.view, &item, &task) {
-                self.clear_pause(&item, &task);
+            if read::is_in_backoff(self.view, &item, &task) {
+                self.clear_backoff(&item, &task);
                 self.push(Event::TaskClosed { item });
                 continue;
             }
@@ -202,7 +202,7 @@ impl Plan<'_> {
         let Some(cancel) = record.open_cancel() else { return };
         if cancel.children_until.replace(self.clock.saturating_add(WAIT_FOR_CHILDREN)).is_some() {
             cancel.unreported += u32::from(std::mem::take(&mut cancel.open_receipts) != 0);
-            cancel.has_no_time_limit = self.has_undoing_rule(at);
+            cancel.has_no_time_limit = self.has_compensation_rule(at);
             if !cancel.has_no_time_limit {
                 cancel.open_children = 0;
             }
@@ -212,10 +212,10 @@ impl Plan<'_> {
 
     /// Handles a termination during a cancel. It ends the grace, or else the wait for children that has followed it.
     ///
-    /// A terminated order stays running during its undoing, which invites a second termination. That one must not end the grace, or
+    /// A terminated order stays running during its compensation, which invites a second termination. That one must not end the grace, or
     /// the refund would come before the running charge.
     pub(crate) fn cut_cancel_short(&mut self, at: &InstanceKey, mut record: InstanceRecord) {
-        // A job that finds the order by its id also finds its children, whose steps the same undoing awaits.
+        // A job that finds the order by its id also finds its children, whose steps the same compensation awaits.
         let awaits_ancestor = !record.undone_with().is_empty()
             && record.requested_cancel().is_some_and(|it| it.request.follows_failure);
         let is_repeated =
@@ -250,7 +250,7 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
     let Some(cancel) = record.cancel() else { return };
     if record.awaits_handler() {
         if !record.has_running_handler() {
-            plan.advance_undoing(at, record);
+            plan.advance_compensation(at, record);
         }
         return;
     }
@@ -264,15 +264,15 @@ fn finish_if_ready(plan: &mut Plan<'_>, at: InstanceKey) {
         || cancel.open_receipts != 0
         || (has_grace && cancel.open_handlers > 0)
     {
-        // The undoing of a descendant may need the same entities.
-        if record.steps().critical_section().is_some() && plan.has_undoing_rule(&at) {
+        // The compensation of a descendant may need the same entities.
+        if record.steps().critical_section().is_some() && plan.has_compensation_rule(&at) {
             plan.release_locks(&at, &mut record);
             plan.write(&at, record);
         }
         return;
     }
     if record.phase() == Phase::Stopping {
-        return plan.advance_undoing(at, record);
+        return plan.advance_compensation(at, record);
     }
     // The SDKs read an output as JSON.
     let reason = cancel.request.reason.as_deref().unwrap_or_else(|| cancel.request.cause());

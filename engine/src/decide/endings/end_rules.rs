@@ -32,10 +32,10 @@ impl Plan<'_> {
         };
         let (on_cancel, on_failure) =
             (with_prefix(EndRules::ON_CANCEL), with_prefix(EndRules::ON_FAILURE));
-        let undoing = with_prefix(EndRules::UNDOES).into_keys().collect();
-        let remembers = !self.predates(Feature::Undoing);
+        let compensation = with_prefix(EndRules::UNDOES).into_keys().collect();
+        let remembers = !self.predates(Feature::Compensations);
         self.change_end_rules(hub.id, |old| {
-            let mut rules = EndRules { on_cancel, on_failure, undoing, ..old.clone() };
+            let mut rules = EndRules { on_cancel, on_failure, compensation, ..old.clone() };
             for name in old.handlers() {
                 let is_known = rules.handlers().chain(&rules.former_handlers).any(|it| it == name);
                 if remembers && !is_known {

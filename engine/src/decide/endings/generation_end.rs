@@ -146,7 +146,7 @@ impl Plan<'_> {
                 self.send_result_to_parent(at, record, end.clone(), report);
                 self.report_run_end(at.hub, record.scheduled_run(), Some(status));
                 self.report_handler_status(at, record, status);
-                let is_compensation = self.is_undoing(at, record);
+                let is_compensation = self.is_compensation(at, record);
                 if let Some(role) = record.handler_role_mut() {
                     role.ended(is_compensation);
                 }

@@ -59,8 +59,9 @@ impl Plan<'_> {
                 ..Default::default()
             };
             let instance = handler_id(at, record.generation(), self.stamp.seed);
-            let ancestors = undoes
-                .then(|| Box::new(Ancestors { await_undoing: true, ..Ancestors::below(record) }));
+            let ancestors = undoes.then(|| {
+                Box::new(Ancestors { await_compensation: true, ..Ancestors::below(record) })
+            });
             self.send(
                 at.hub,
                 &instance,
@@ -127,7 +128,7 @@ impl Plan<'_> {
         for event in &self.events {
             match event {
                 Event::HistoryAppended { at: owner, first, events, .. } if owner == at => {
-                    // The end after an undoing replaces the last row.
+                    // The end after a compensation replaces the last row.
                     if record.phase().is_being_undone() {
                         encoded.truncate(*first as usize);
                     }
@@ -159,7 +160,7 @@ impl Plan<'_> {
 
     /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
     pub(crate) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
-        let is_known = !self.predates(Feature::Undoing) || record.ancestors().is_some();
+        let is_known = !self.predates(Feature::Compensations) || record.ancestors().is_some();
         if is_known
             && !matches!(action, Action::CreateTimer(_))
             && let Some(role) = record.handler_role_mut()
@@ -190,9 +191,10 @@ impl Plan<'_> {
             handled,
             MessageBody::HandlerChanged(HandlerMessage { handler, child: None }),
         );
-        let leaves_undoing_due =
-            status == OrchestrationStatus::Terminated && self.is_undoing(at, record);
-        if (status == OrchestrationStatus::Failed || leaves_undoing_due) && !record.is_waived() {
+        let leaves_compensation_due =
+            status == OrchestrationStatus::Terminated && self.is_compensation(at, record);
+        if (status == OrchestrationStatus::Failed || leaves_compensation_due) && !record.is_waived()
+        {
             self.emit(Effect::HandlerFailed { at: at.clone() });
         }
     }

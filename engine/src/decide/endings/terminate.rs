@@ -39,7 +39,7 @@ pub(crate) fn terminate(plan: &mut Plan<'_>, command: Terminate) -> CommandResul
 /// Terminates all listed orchestrations that are active. The reply lists the instances that were not terminated.
 ///
 /// An orchestration with a critical section is not terminated, because its worker may be using the locked entities. Nor is
-/// one that needs an undoing, although this undoing begins.
+/// one that needs a compensation, although this compensation begins.
 pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> CommandResult {
     let mut not_terminated = Vec::new();
     let mut seen = BTreeSet::new();
@@ -62,7 +62,7 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
             continue;
         };
         let is_being_undone = record.phase().is_being_undone();
-        if is_being_undone || plan.needs_undoing(&at, &record) {
+        if is_being_undone || plan.needs_compensation(&at, &record) {
             not_terminated.push(at.instance.clone());
         }
         if is_being_undone {
@@ -157,8 +157,8 @@ fn terminate_or_cancel(
     } else if record.accepts(Request::Turn) {
         let event = wire::ExecutionTerminatedEvent { input: output, recurse };
         request_termination(plan, at, record, event);
-    } else if requester == Requester::Client || !plan.needs_undoing(at, &record) {
-        // A schedule repeats its termination for each planned time, which must not start an undoing beside a running step.
+    } else if requester == Requester::Client || !plan.needs_compensation(at, &record) {
+        // A schedule repeats its termination for each planned time, which must not start a compensation beside a running step.
         plan.cut_cancel_short(at, record);
     }
     receipt
@@ -209,7 +209,7 @@ impl Plan<'_> {
     /// Commits the termination that `existing` has accepted, if there is one. Then calls `replace` with the current record.
     ///
     /// A replacement deletes the inbox. A termination that still waits there would reach neither the children nor the handler.
-    /// An orchestration that needs an undoing cannot end at once, so it stays active.
+    /// An orchestration that needs a compensation cannot end at once, so it stays active.
     pub(crate) fn after_accepted_termination(
         &mut self,
         at: &InstanceKey,
@@ -220,7 +220,7 @@ impl Plan<'_> {
             Some(old)
                 if old.is_terminating()
                     && !self.predates(Feature::TerminationBeforeReplacement)
-                    && !self.needs_undoing(at, &old) =>
+                    && !self.needs_compensation(at, &old) =>
             {
                 let mut inbox = read::inbox_one_by_one(self.view, at, None);
                 // Before `Feature::FinalTerminations`, a turn could take the event without an end.

@@ -120,7 +120,7 @@ impl Plan<'_> {
         has_any
     }
 
-    /// Closes the activities before an undoing. Those of the last turn should have run, so they count as dropped.
+    /// Closes the activities before a compensation. Those of the last turn should have run, so they count as dropped.
     pub(crate) fn give_up_activities(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
         self.close_activities(at, record);
         let mut of_last_turn = TASKS.with((at, record.generation())).rows(self.view);

@@ -1,4 +1,4 @@
-//! An undoing is due until it has completed, or is waived (invariant S24).
+//! A compensation is due until it has completed, or is waived (invariant S24).
 //!
 //! An outage fails a payout, and then the handler that should reverse its payment. An operator reverses it by hand, and waives the
 //! handler. Now the payout may be restarted, and the handler may not.

@@ -70,7 +70,7 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         Command::Cancel(command) => Some(command.at.hub),
         Command::Waive(command) => Some(command.at.hub),
         Command::RepairFamily(command) => Some(command.at.hub),
-        Command::EndPauses(command) => Some(command.hub),
+        Command::EndBackoffs(command) => Some(command.hub),
         Command::DeleteEntity(command) => Some(command.at.hub),
         Command::ExpireEntities(command) => Some(command.hub),
         Command::ExpireRuns(command) => Some(command.hub),

@@ -235,7 +235,7 @@ fn changed_backlogs(events: &[Event]) -> BTreeMap<InstanceKey, bool> {
     changed
 }
 
-/// Whether a timer counts as the result of a step: it is the pause before a retry, or the timeout of a step that is still
+/// Whether a timer counts as the result of a step: it is the backoff of a retry, or the timeout of a step that is still
 /// open. Even such a timer follows the events if they fit.
 pub(crate) fn is_overtaken_by(
     rows: &dyn View,
@@ -249,7 +249,7 @@ pub(crate) fn is_overtaken_by(
             .checked_sub(1)
             .is_some_and(|first| has_open_step(rows, at, record, first))
     };
-    !fits_completely(record) && (timer.is_retry_pause || is_timeout())
+    !fits_completely(record) && (timer.is_backoff || is_timeout())
 }
 
 /// Whether a timer that fires now gets no turn until the events before it have left the backlog.
@@ -302,14 +302,14 @@ fn is_idle(rows: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
     record.is_dispatchable() && read::first_position(rows, at, None).is_none()
 }
 
-/// A timer is no such step, because it often limits the wait for an event. The pause before a retry is one.
+/// A timer is no such step, because it often limits the wait for an event. The backoff of a retry is one.
 fn has_open_step(rows: &dyn View, at: &InstanceKey, record: &InstanceRecord, number: u64) -> bool {
     let first = ActionKey { at: at.clone(), generation: record.generation(), number };
     record.steps().open_calls() > 0
         || record.steps().critical_section().is_some_and(|section| !section.granted)
         || has_row(rows, &TASKS, &first, |_| true)
         || has_row(rows, &CHILDREN, &first, |child| child.is_open())
-        || has_row(rows, &TIMERS, &first, |timer| timer.is_retry_pause)
+        || has_row(rows, &TIMERS, &first, |timer| timer.is_backoff)
 }
 
 /// Searches the rows of one generation, from `first` on.

@@ -151,7 +151,7 @@ pub(crate) fn start_child(
     if plan.predates(Feature::Families) {
         repaired_generations.clear();
     }
-    let needs_ancestors = record.ancestors().is_some() || plan.has_undoing_rule(at);
+    let needs_ancestors = record.ancestors().is_some() || plan.has_compensation_rule(at);
     let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
     let first_generation =
         record.first_generation().filter(|_| !plan.predates(Feature::AwaitedCompensations));

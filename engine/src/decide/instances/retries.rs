@@ -2,7 +2,7 @@
 //!
 //! A bank is down, and `pay` fails. The leader finds a rule for this name, and says so in `CompleteActivity`. The engine then
 //! keeps the failure from the orchestration. It stores the activity under the key of its next attempt, and a timer with the same
-//! key ends the pause. So a paused activity needs no memory, and the history does not grow.
+//! key ends the backoff. So an activity in its backoff needs no memory, and the history does not grow.
 //!
 //! No retry may outlive the interest of the code, or a charge could succeed hours after its order was given up. The protocol
 //! does not say when the code has lost its interest. So the retries end with the generation, with a cancellation, and with a timer
@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::start::hash_seed;
-use crate::command::{CompleteActivity, EndPauses, Feature, WithdrawAttempt};
+use crate::command::{CompleteActivity, EndBackoffs, Feature, WithdrawAttempt};
 use crate::decide::Plan;
 use crate::event::{EarlyEnd, EventExtension, NO_ID, extended};
 use crate::repair::{History, Rewrite, Step, StepKind};
@@ -22,14 +22,14 @@ use crate::state::{
 };
 use crate::{Effect, Event, WorkClass, read};
 
-pub(crate) fn end_pauses(plan: &mut Plan<'_>, command: &EndPauses) -> CommandResult {
+pub(crate) fn end_backoffs(plan: &mut Plan<'_>, command: &EndBackoffs) -> CommandResult {
     for item in command.tasks.iter().filter(|it| it.hub == command.hub).map(|it| it.key()) {
         if let Some(task) = read::task(plan.view, &item)
-            && read::is_paused(plan.view, &item, &task)
+            && read::is_in_backoff(plan.view, &item, &task)
             && let Some(record) = read::active(plan.view, &item.at, item.generation)
             && record.accepts(Request::Retry)
         {
-            plan.clear_pause(&item, &task);
+            plan.clear_backoff(&item, &task);
             // The operator wants it to run, even if earlier runs hang.
             plan.emit(Effect::ActivityGivenUp { item: item.clone() });
             let task = TaskRecord { scheduled: plan.stamp.now, ..task };
@@ -90,16 +90,16 @@ impl Plan<'_> {
         }
         let failures = task.failures().saturating_add(1);
         let jitter = hash_seed(self.stamp.seed) % Retry::longest_jitter(failures) as u64;
-        let pause = Retry::shortest_pause(failures) + jitter as i64;
+        let backoff = Retry::shortest_backoff(failures) + jitter as i64;
         let retry = Retry { failures, since, failure: failure.clone(), ..Default::default() };
         let task = TaskRecord { retry: Some(Box::new(retry)), ..task.clone() };
-        self.begin_backoff(item, task, pause.min(time_left).max(Retry::shortest_pause(1)));
+        self.begin_backoff(item, task, backoff.min(time_left).max(Retry::shortest_backoff(1)));
         AfterAttempt::Backoff
     }
 
-    /// Stores the attempt after `item`, which becomes ready after `pause` nanoseconds.
-    fn begin_backoff(&mut self, item: &ActionKey, task: TaskRecord, pause: i64) {
-        let due = self.clock.saturating_add(pause);
+    /// Stores the attempt after `item`, which becomes ready after `backoff` nanoseconds.
+    fn begin_backoff(&mut self, item: &ActionKey, task: TaskRecord, backoff: i64) {
+        let due = self.clock.saturating_add(backoff);
         let task = TaskRecord { scheduled: due, lost_deliveries: 0, ..task };
         let timer = TimerRecord {
             format: FORMAT,
@@ -112,8 +112,8 @@ impl Plan<'_> {
         self.store_timer(item.next_attempt(), timer);
     }
 
-    /// Handles the timer of a pause.
-    pub(super) fn end_pause(&mut self, item: &ActionKey, mut record: InstanceRecord) {
+    /// Handles the timer of a backoff.
+    pub(super) fn end_backoff(&mut self, item: &ActionKey, mut record: InstanceRecord) {
         let Some(task) = read::task(self.view, item) else { return };
         if !record.accepts(Request::Retry) {
             self.pass_failure_on(item.clone(), task, &mut record);
@@ -132,7 +132,7 @@ impl Plan<'_> {
         mut task: TaskRecord,
         record: &InstanceRecord,
     ) {
-        self.clear_pause(&item, &task);
+        self.clear_backoff(&item, &task);
         self.push(Event::TaskClosed { item: item.clone() });
         let is_held = record.retries().await_turn();
         task.retry.iter_mut().for_each(|retry| retry.is_held = is_held);
@@ -156,16 +156,16 @@ impl Plan<'_> {
         self.emit(Effect::ActivityReady { item, class });
     }
 
-    /// Deletes the timer of an activity's pause, if it has one.
-    pub(crate) fn clear_pause(&mut self, item: &ActionKey, task: &TaskRecord) {
-        if read::is_paused(self.view, item, task) {
+    /// Deletes the timer of an activity's backoff, if it has one.
+    pub(crate) fn clear_backoff(&mut self, item: &ActionKey, task: &TaskRecord) {
+        if read::is_in_backoff(self.view, item, task) {
             self.push(Event::TimerCleared { item: item.clone(), due: task.scheduled });
         }
     }
 
     /// Ends the retries of the activities with numbers below `next`, because of a timer or a termination. The caller must write `record`.
     ///
-    /// An activity in its pause gets its last failure now. An attempt that may be running still brings its own result: the code
+    /// An activity in its backoff gets its last failure now. An attempt that may be running still brings its own result: the code
     /// must not hear of a failure while the charge succeeds.
     pub(crate) fn end_retries(&mut self, at: &InstanceKey, record: &mut InstanceRecord, next: u64) {
         if next <= record.retries().ended_below() {
@@ -177,7 +177,7 @@ impl Plan<'_> {
             record.retries_mut().end_below(next);
         }
         for (item, mut task) in retried {
-            if read::is_paused(self.view, &item, &task) {
+            if read::is_in_backoff(self.view, &item, &task) {
                 self.pass_failure_on(item, task, record);
             } else {
                 task.retry.get_or_insert_default().has_ended = true;
@@ -188,7 +188,7 @@ impl Plan<'_> {
 
     /// Closes a retried activity, and gives the orchestration its last failure.
     fn pass_failure_on(&mut self, item: ActionKey, task: TaskRecord, record: &mut InstanceRecord) {
-        self.clear_pause(&item, &task);
+        self.clear_backoff(&item, &task);
         let attempts = task.failures();
         let result =
             CompleteActivity { failure: task.retry.map(|it| it.failure), ..Default::default() };

@@ -64,7 +64,7 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
         }
         (_, Some(record)) if let Some(obstacle) = plan.obstacle(&at, &record, Rerun::NewStart) => {
             return Err(match obstacle {
-                SkipReason::DueUndoing => {
+                SkipReason::DueCompensation => {
                     Rejection::UnfinishedCompensation { instance: at.instance }
                 }
                 _ => refusal(&at, record.phase()),

@@ -56,11 +56,11 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         _ if runs_once => return Err(Rejection::RunsOnce { instance: at.instance }),
         _ => return Err(Rejection::AlreadyExists { instance: at.instance }),
     }
-    // A replacement would cut a cancel short, or run beside the undoing of the old orchestration.
+    // A replacement would cut a cancel short, or run beside the compensation of the old orchestration.
     match &existing {
         Some(old) if !old.accepts(Request::Replace) => return Err(refusal(&at, old.phase())),
-        Some(old) if old.is_terminating() && plan.needs_undoing(&at, old) => {
-            return Err(Rejection::Undoing { instance: at.instance });
+        Some(old) if old.is_terminating() && plan.needs_compensation(&at, old) => {
+            return Err(Rejection::Compensating { instance: at.instance });
         }
         // A restart from a Functions app is such a start.
         _ if obstacle.is_some() => {
@@ -227,7 +227,7 @@ pub(crate) fn create(
     parent: Option<Parent>,
 ) {
     // The ancestors mark it as a part of a compensation. A child leaves its handler, so no waiver would reach it.
-    let compensation = existing.filter(|it| plan.is_undoing(at, it));
+    let compensation = existing.filter(|it| plan.is_compensation(at, it));
     let ancestors = compensation.and_then(InstanceRecord::ancestors).cloned().map(Box::new);
     let origin = Origin { parent, ancestors, ..Default::default() };
     let earlier = plan.make_way_for(at, existing.cloned(), Successor::Replacement);

@@ -97,7 +97,7 @@ fn send_held_attempts(plan: &mut Plan<'_>, at: &InstanceKey, record: &InstanceRe
         let is_held = task.retry.as_ref().is_some_and(|it| it.is_held);
         if is_held
             && item.first_number() >= record.retries().ended_below()
-            && read::is_paused(plan.view, &item, &task)
+            && read::is_in_backoff(plan.view, &item, &task)
         {
             plan.hold_or_send(item, task, record);
         }

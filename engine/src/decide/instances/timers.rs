@@ -124,7 +124,7 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
                 false => plan.add_to_inbox(&item.at, &mut record, event),
             }
         }
-        TimerKind::Retry => plan.end_pause(item, record),
+        TimerKind::Retry => plan.end_backoff(item, record),
         TimerKind::Backlog => plan.end_backlog_pause(&item.at, record),
     }
 }

@@ -106,8 +106,8 @@ pub(crate) struct TurnCommit {
     pub(crate) terminates_self: bool,
     pub(crate) id_limit: IdLimit,
     merges_history: bool,
-    /// See [`TimerRecord::is_retry_pause`].
-    pauses_for_retry: bool,
+    /// See [`TimerRecord::is_backoff`].
+    begins_backoff: bool,
     /// See [`TimerRecord::limited_steps`].
     limited_steps: u64,
     pub(crate) inherits_tags: bool,
@@ -258,7 +258,7 @@ impl TurnCommit {
             return;
         }
         if sorted.actions.iter().all(|(_, action)| matches!(action, Action::CreateTimer(_))) {
-            self.pauses_for_retry = self.appended.iter().any(|event| is_failed_step(event));
+            self.begins_backoff = self.appended.iter().any(|event| is_failed_step(event));
         } else {
             self.limited_steps = self.record.next_number() + 1;
         }
@@ -340,7 +340,7 @@ impl TurnCommit {
             timer_id: id,
             fire_at,
             operation: None,
-            is_retry_pause: self.pauses_for_retry,
+            is_backoff: self.begins_backoff,
             limited_steps: self.limited_steps,
             later_steps: 0,
         };
@@ -408,7 +408,9 @@ impl TurnCommit {
     /// Ends the orchestration, unless it must first be undone. Activities that this turn has scheduled are still executed (R4.26).
     pub(crate) fn end(mut self, plan: &mut Plan<'_>, id: i32, end: wire::ExecutionCompletedEvent) {
         let status = end.orchestration_status();
-        if status != OrchestrationStatus::Completed && plan.needs_undoing(&self.at, &self.record) {
+        if status != OrchestrationStatus::Completed
+            && plan.needs_compensation(&self.at, &self.record)
+        {
             return self.postpone_end(plan, id, end);
         }
         self.appended.push(history(id, self.now, EventType::ExecutionCompleted(end.clone())));
@@ -460,7 +462,7 @@ impl TurnCommit {
         {
             return plan.clear_inbox(&at);
         }
-        // Before an undoing, the inbox was closed once, and a result may not have fitted.
+        // Before a compensation, the inbox was closed once, and a result may not have fitted.
         if !self.record.awaits_handler() {
             self.record.kept_mut().inbox_closed(status != OrchestrationStatus::Completed);
         }

@@ -136,7 +136,7 @@ fn check_target(
         }
     }
     if (record.handler_of().is_some() && is_cancel)
-        || (action.skips_undoing(filter, record.name()) && plan.is_undoing(at, record))
+        || (action.skips_compensation(filter, record.name()) && plan.is_compensation(at, record))
     {
         return Err(SkipReason::Handler);
     }
@@ -215,7 +215,7 @@ fn apply_action(
         JobAction::Purge if step.with_active_descendants.contains(&instance_id) => {
             return Err(SkipReason::ActiveDescendant);
         }
-        JobAction::Purge if plan.outlasts_purge(record) => return Err(SkipReason::DueUndoing),
+        JobAction::Purge if plan.outlasts_purge(record) => return Err(SkipReason::DueCompensation),
         JobAction::Purge => {
             plan.remove(at, record);
             return Ok(());

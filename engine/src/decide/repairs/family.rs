@@ -82,7 +82,7 @@ fn follow(
             repair::apply(plan, at, record, request).is_ok()
         }
         (RepairWay::StartOver, Phase::Failed | Phase::Cancelled)
-            if (record.has_completed_undoing() || record.is_handler())
+            if (record.has_completed_compensation() || record.is_handler())
                 && plan.obstacle(at, &record, Rerun::Restart).is_none() =>
         {
             start_over(plan, at, record, options);

@@ -1,4 +1,4 @@
-//! Keeps a repaired handler from undoing an orchestration that has continued without it.
+//! Keeps a repaired handler from compensation an orchestration that has continued without it.
 //!
 //! A bad deploy fails an order, and then its handler before the first step. A job rewinds both. Each rewind is right alone, but
 //! together they would ship and refund. So the handler gets no turn until the order has answered. If the order hears of the
@@ -13,7 +13,7 @@ impl Plan<'_> {
     /// If a client starts or repairs a handler, asks its instance. The handler must have reported that it runs.
     pub(crate) fn ask_handled_instance(&mut self, at: &InstanceKey, record: &mut InstanceRecord) {
         let Some(handled) = record.handler_of().filter(|_| record.is_handler()) else { return };
-        if self.has_undoing_rule(at) {
+        if self.has_compensation_rule(at) {
             self.send(at.hub, handled, MessageBody::HandlerAsks(at.instance.clone()));
             if let Some(role) = record.handler_role_mut() {
                 role.consent_asked();

@@ -134,9 +134,9 @@ fn change_activity(
     let (item, mut task) = tasks.find(|(_, task)| task.task_id == id)?;
     plan.emit(Effect::ActivityGivenUp { item: item.clone() });
     plan.push(Event::TaskClosed { item: item.clone() });
-    plan.clear_pause(&item, &task);
+    plan.clear_backoff(&item, &task);
     if command.control() == StepControl::Resend {
-        // With a new key, the activity is a new work item, to which no lease and no pause applies.
+        // With a new key, the activity is a new work item, to which no lease and no backoff applies.
         let item = match !plan.predates(Feature::ServerRetries) || item.is_later_attempt() {
             true => item.next_attempt(),
             false => record.next_key(at),

@@ -49,7 +49,7 @@ pub struct Diagnosis {
     pub is_match: bool,
     /// Whether this is a handler that undoes.
     #[prost(bool, tag = "3")]
-    pub is_undoing_handler: bool,
+    pub is_compensation_handler: bool,
     /// The children that have not given it a result, or have failed.
     #[prost(message, repeated, tag = "4")]
     pub children: Vec<DiagnosedChild>,
@@ -160,7 +160,7 @@ impl GetDiagnosis {
         let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
         let mut found = Diagnosis {
             is_match: self.filter.as_ref().is_some_and(|it| it.matches(view, &self.at, &record)),
-            is_undoing_handler: record.is_handler() && rules.is_undoing(&record),
+            is_compensation_handler: record.is_handler() && rules.is_compensation(&record),
             runs_once: record.obstacle(Rerun::Restart, &rules) == Some(SkipReason::RunsOnce),
             ..Default::default()
         };
@@ -169,7 +169,7 @@ impl GetDiagnosis {
         let has_stopped = has_had_last_turn(&record);
         if has_stopped || !read::children(view, &self.at, record.generation()).is_empty() {
             let history = History::read(view, &self.at, &record);
-            let repeats_failed = self.options.repeats_failed || rules.is_undoing(&record);
+            let repeats_failed = self.options.repeats_failed || rules.is_compensation(&record);
             let options = RepairOptions { repeats_failed, ..self.options.clone() };
             self.examine(&history, &record, options, &mut found);
             let receivers = receivers_of_messages(view, &history);
@@ -241,7 +241,7 @@ impl GetDiagnosis {
             rewrite.mode.expected_turn().into_iter().flat_map(|it| it.arrivals.iter().copied()),
         );
         if has_had_last_turn(record) {
-            found.earlier_steps = earlier_steps(history, found.is_undoing_handler);
+            found.earlier_steps = earlier_steps(history, found.is_compensation_handler);
             found.events = events_at_start_over(history, record, &options);
             found.steps = self.effects(history, record, options, &rewrite);
         }

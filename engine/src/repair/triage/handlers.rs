@@ -3,7 +3,7 @@
 //! A handler is a family like any other, so it continues if that covers all its failures. But a handler often catches the failure of
 //! one refund, goes on with the others, and fails at its end. That refund is not among its last steps, so such a handler starts over.
 
-use super::undoing::Undoing;
+use super::compensation::CompensationState;
 use super::walk::{Gate, Outcome, Walk};
 use super::{FamilyPlan, Member, Problem, Treatment};
 use crate::command::{RepairOptions, RepairPlan, RepairWay};
@@ -22,7 +22,7 @@ impl<'a> Walk<'a> {
             _ if self.family.request.is_outdated => {
                 Treatment::NeedsPerson(Problem::OutdatedHandler)
             }
-            Undoing::Unclear(problem) => Treatment::NeedsPerson(problem),
+            CompensationState::Unclear(problem) => Treatment::NeedsPerson(problem),
             _ => self.rerun_handler(handler),
         };
         self.note(handler, treatment, false)

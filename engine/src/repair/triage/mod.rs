@@ -5,15 +5,15 @@
 //!
 //! - [`diagnosis`] reads one member of the family;
 //! - this file collects the members, which can be in different partitions;
-//! - [`undoing`] says how far each is undone;
+//! - [`compensation`] says how far each is undone;
 //! - [`walk`] visits them, [`stopped`] has the table for one that has stopped, and [`handlers`] decides about a failed handler;
 //! - [`outcome`] has the types of the result.
 
+mod compensation;
 mod diagnosis;
 mod handlers;
 mod outcome;
 mod stopped;
-mod undoing;
 mod walk;
 
 pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
@@ -77,7 +77,7 @@ struct Member {
     record: Option<InstanceRecord>,
     /// For each of `found.children`, its member. `None` if the child is not examined.
     children: Vec<Option<usize>>,
-    /// The member of its handler, if the undoing is due.
+    /// The member of its handler, if the compensation is due.
     handler: Option<usize>,
 }
 
@@ -129,7 +129,7 @@ impl Family {
         // A handler undoes as a whole, whichever of its descendants an operator has named.
         let is_chosen = member.is_chosen
             || found.is_match
-            || found.is_undoing_handler
+            || found.is_compensation_handler
             || self.request.line.last() == Some(&id);
         let record = found.record.take().map(|stored| InstanceRecord::from(*stored));
         let stays_untouched =

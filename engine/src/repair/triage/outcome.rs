@@ -16,7 +16,7 @@ pub struct FamilyPlan {
     pub decisions: Vec<MemberDecision>,
     /// The effects on the own steps and events of the orchestrations and handlers that go on.
     pub steps: Vec<StepGroup>,
-    /// The steps that have run before, of the orchestrations that start over now or after their undoing.
+    /// The steps that have run before, of the orchestrations that start over now or after their compensation.
     pub undone_steps: Vec<StepGroup>,
     /// The same for the handlers that start from their beginning. Nothing has undone these steps.
     pub handler_steps: Vec<StepGroup>,
@@ -106,7 +106,7 @@ pub enum Treatment {
     Continues,
     /// It gets a new first turn.
     StartsOver,
-    /// Its undoing is due, so its handler runs again.
+    /// Its compensation is due, so its handler runs again.
     HandlerRunsAgain,
     /// A handler runs, or a message is on its way.
     Waits,
@@ -149,15 +149,15 @@ pub enum Problem {
     LocksLost,
     /// A rewind is refused for a rare reason.
     RewindRefused,
-    /// A person has settled its undoing.
+    /// A person has settled its compensation.
     Waived,
     /// The same, and the handler had begun no step.
     WaivedBeforeStep,
-    /// A handler that is not marked as undoing has begun a step.
+    /// A handler that is not marked as compensation has begun a step.
     OtherHandler,
     /// Somebody has terminated its handler.
     HandlerTerminated,
-    /// Its undoing is due, but the handler no longer exists.
+    /// Its compensation is due, but the handler no longer exists.
     HandlerLost,
     /// Its handler would have to start over, which would repeat a completed child.
     HandlerHasCompletedChild,

@@ -1,6 +1,6 @@
 //! Decides about a member that has failed, or was cancelled or terminated. [`Facts::row`] is the table.
 
-use super::undoing::{Readiness, Undoing};
+use super::compensation::{CompensationState, Readiness};
 use super::walk::{Gate, Outcome, Walk};
 use super::{Family, Member, Problem, Treatment};
 use crate::command::RepairWay;
@@ -9,7 +9,7 @@ use crate::state::{InstanceRecord, Phase};
 
 /// All that the table asks about a member.
 struct Facts<'a> {
-    compensation: Undoing<'a>,
+    compensation: CompensationState<'a>,
     has_failed: bool,
     /// Whether its compensation has neither completed, nor is waived.
     is_unfinished: bool,
@@ -41,15 +41,22 @@ impl<'a> Facts<'a> {
         let is_stopped_on_purpose = record.is_stopped_on_purpose();
         let could_continue =
             member.found.refusal.is_none() && gate == Gate::Open && !is_stopped_on_purpose;
-        let compensation = match family.undoing_of(member, record) {
+        let compensation = match family.compensation_of(member, record) {
             // After a rewind, a handler cannot know all attempts. If it refuses to begin for that reason, it never completes.
-            Undoing::Due(_) if record.is_rewound() && could_continue => Undoing::Untouched,
+            CompensationState::Due(_) if record.is_rewound() && could_continue => {
+                CompensationState::Untouched
+            }
             compensation => compensation,
         };
         let is_compensated = member.is_chosen
             && !is_stopped_on_purpose
             && record.handler().is_some_and(|it| it.undoes)
-            && matches!(compensation, Undoing::Running | Undoing::Due(_) | Undoing::Complete);
+            && matches!(
+                compensation,
+                CompensationState::Running
+                    | CompensationState::Due(_)
+                    | CompensationState::Complete
+            );
         let is_repaired = family.is_repaired(record);
         let start_over = match gate {
             Gate::Closed(problem) => Err(problem),
@@ -76,25 +83,29 @@ impl<'a> Facts<'a> {
         use Treatment::{IsUndone, NeedsPerson, StartsOver, Stays, Waits};
         match self.compensation {
             // An unfinished compensation comes first, whatever has stopped the instance.
-            Undoing::Running if self.starts_over => Row::Gets(Waits),
-            Undoing::Running => Row::AwaitsHandler,
-            Undoing::Due(_) if self.is_repaired => Row::Gets(NeedsPerson(Problem::FailedAgain)),
-            Undoing::Due(handler) => Row::RunsHandler(handler),
-            Undoing::Unclear(problem) if self.is_unfinished => Row::Gets(NeedsPerson(problem)),
+            CompensationState::Running if self.starts_over => Row::Gets(Waits),
+            CompensationState::Running => Row::AwaitsHandler,
+            CompensationState::Due(_) if self.is_repaired => {
+                Row::Gets(NeedsPerson(Problem::FailedAgain))
+            }
+            CompensationState::Due(handler) => Row::RunsHandler(handler),
+            CompensationState::Unclear(problem) if self.is_unfinished => {
+                Row::Gets(NeedsPerson(problem))
+            }
             // Nobody wants it to go on.
             _ if self.is_unneeded => Row::NotListed,
             _ if self.is_stopped_on_purpose => Row::Gets(Stays),
             // No handler has begun a step.
-            Undoing::Untouched if self.has_failed => Row::Continues,
-            Undoing::Untouched => Row::Gets(NeedsPerson(Problem::CancelledByFailure)),
+            CompensationState::Untouched if self.has_failed => Row::Continues,
+            CompensationState::Untouched => Row::Gets(NeedsPerson(Problem::CancelledByFailure)),
             // It was compensated.
-            Undoing::Complete => Row::Gets(match self.start_over {
+            CompensationState::Complete => Row::Gets(match self.start_over {
                 Err(problem) => NeedsPerson(problem),
                 Ok(_) if !self.starts_over => IsUndone,
                 Ok(Readiness::AfterHandlers) => Waits,
                 Ok(Readiness::Now) => StartsOver,
             }),
-            Undoing::Unclear(problem) => Row::Gets(NeedsPerson(problem)),
+            CompensationState::Unclear(problem) => Row::Gets(NeedsPerson(problem)),
         }
     }
 }

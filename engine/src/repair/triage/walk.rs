@@ -17,7 +17,7 @@ pub(super) enum Gate {
     Closed(Problem),
     /// The parent has yet to get a message, or to take a turn.
     Soon,
-    /// The parent's own retry or its new first turn starts the child anew, so only the child's undoing matters.
+    /// The parent's own retry or its new first turn starts the child anew, so only the child's compensation matters.
     Unneeded,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Walk<'a> {
                 Outcome::Unchanged
             }
             Phase::Terminating | Phase::Cancelling => Outcome::Unchanged,
-            _ if member.found.is_undoing_handler => self.visit_handler(member, record),
+            _ if member.found.is_compensation_handler => self.visit_handler(member, record),
             Phase::Stopping | Phase::Compensating => self.wait(member, record, gate),
             // Its end, or the repair of an earlier pass, is on its way.
             _ if gate == Gate::Soon => self.wait(member, record, gate),
@@ -109,7 +109,7 @@ impl<'a> Walk<'a> {
             ) => Gate::Closed(Problem::of(reason)),
             Some(_) => Gate::Closed(Problem::ParentStays),
         };
-        if member.found.is_undoing_handler && self.family.is_repaired(record) {
+        if member.found.is_compensation_handler && self.family.is_repaired(record) {
             self.note(member, Treatment::Waits, false);
         }
         let children = self.visit_children(member, gate);

@@ -20,7 +20,7 @@
 use durahub_proto::wire::OrchestrationStatus;
 
 use super::{InstanceRecord, Suspension};
-use crate::state::{CancelRecord, HandlerRef, Hold, LateStop, RepairTurn, Undoing};
+use crate::state::{CancelRecord, HandlerRef, Hold, LateStop, PostponedEnd, RepairTurn};
 
 /// The state of one generation. Each `time` is that of the end, in nanoseconds since the Unix epoch. A `late_stop` occurs only
 /// after a failure.
@@ -39,13 +39,13 @@ pub(super) enum Life {
     /// The last turn is in the history. The running steps and the descendants must stop before the compensation.
     Stopping {
         cancel: Box<CancelRecord>,
-        end: Box<Undoing>,
+        end: Box<PostponedEnd>,
         late_stop: Option<LateStop>,
     },
     /// It waits for the end of its compensation handler.
     Compensating {
         cancel: Box<CancelRecord>,
-        end: Box<Undoing>,
+        end: Box<PostponedEnd>,
         handler: Box<HandlerRef>,
         late_stop: Option<LateStop>,
     },
@@ -225,7 +225,7 @@ impl InstanceRecord {
     }
 
     /// The end that waits for the compensation.
-    pub fn postponed_end(&self) -> Option<&Undoing> {
+    pub fn postponed_end(&self) -> Option<&PostponedEnd> {
         match &self.life {
             Life::Stopping { end, .. } | Life::Compensating { end, .. } => Some(end),
             _ => None,
@@ -333,7 +333,7 @@ impl InstanceRecord {
     }
 
     /// The code has failed or was terminated, and needs a compensation. `cancel` stops its steps.
-    pub(crate) fn begin_stopping(&mut self, cancel: CancelRecord, end: Undoing) {
+    pub(crate) fn begin_stopping(&mut self, cancel: CancelRecord, end: PostponedEnd) {
         if self.life.code().is_some() {
             self.life =
                 Life::Stopping { cancel: Box::new(cancel), end: Box::new(end), late_stop: None };
@@ -341,7 +341,7 @@ impl InstanceRecord {
     }
 
     /// A cancellation has stopped all steps, and needs a compensation. The same command starts its handler.
-    pub(crate) fn postpone_end(&mut self, end: Undoing) {
+    pub(crate) fn postpone_end(&mut self, end: PostponedEnd) {
         self.life = match std::mem::take(&mut self.life) {
             Life::Cancelling { cancel, late_stop, .. } => {
                 Life::Stopping { cancel, end: Box::new(end), late_stop }

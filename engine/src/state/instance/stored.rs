@@ -23,7 +23,7 @@ use crate::state::keys::Value;
 use crate::state::message::{ChildRef, Parent};
 use crate::state::{
     Ancestors, Backlog, CancelRecord, CriticalSection, Deadline, EarlierChildren, FORMAT,
-    HandlerRef, Hold, LateStop, Receipt, RepairTurn, RunRef, Unawaited, Undoing,
+    HandlerRef, Hold, LateStop, PostponedEnd, Receipt, RepairTurn, RunRef, Unawaited,
 };
 
 /// An [`InstanceRecord`] in a row, or in the answer to a query. The groups of the record explain the fields.
@@ -148,7 +148,7 @@ pub struct StoredInstance {
     #[prost(uint64, tag = "105")]
     pub(crate) report_bytes: u64,
     #[prost(message, optional, boxed, tag = "106")]
-    pub(crate) undoing: Option<Box<Undoing>>,
+    pub(crate) compensation: Option<Box<PostponedEnd>>,
     #[prost(string, tag = "107")]
     pub(crate) undone_with: String,
     #[prost(message, optional, boxed, tag = "108")]
@@ -246,7 +246,7 @@ struct FlatLife {
     hold: Option<Box<Hold>>,
     repair_turn: Option<Box<RepairTurn>>,
     cancel: Option<Box<CancelRecord>>,
-    end: Option<Box<Undoing>>,
+    end: Option<Box<PostponedEnd>>,
     handler: Option<Box<HandlerRef>>,
     late_stop: Option<LateStop>,
 }
@@ -331,7 +331,7 @@ impl From<StoredInstance> for InstanceRecord {
             hold: stored.hold,
             repair_turn: stored.repair_turn,
             cancel: stored.cancel,
-            end: stored.undoing,
+            end: stored.compensation,
             handler: stored.handler,
             late_stop: stored.late_stop,
         };
@@ -541,7 +541,7 @@ impl From<InstanceRecord> for StoredInstance {
             hold: life.hold,
             repair_turn: life.repair_turn,
             cancel: life.cancel,
-            undoing: life.end,
+            compensation: life.end,
             handler: life.handler,
             late_stop: life.late_stop,
             indexed_status: indexed.status,

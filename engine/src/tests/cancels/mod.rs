@@ -1,5 +1,6 @@
 //! Tests of cancels and handlers.
 
+mod compensation;
 mod deadlines;
 mod descendants;
 pub(super) mod families;
@@ -11,7 +12,6 @@ mod repair_turns;
 mod replacements;
 mod to_end;
 mod unawaited;
-mod undoing;
 mod waiting_parents;
 mod waivers;
 
@@ -47,7 +47,8 @@ fn with_handler(pattern: &str, undoes: bool) -> TestPartition {
         rules.on_cancel.insert(pattern.into(), "undo".into());
         rules.on_failure.insert(pattern.into(), "undo".into());
         if undoes {
-            rules.undoing = vec![format!("on-cancel:{pattern}"), format!("on-failure:{pattern}")];
+            rules.compensation =
+                vec![format!("on-cancel:{pattern}"), format!("on-failure:{pattern}")];
         }
     });
     partition

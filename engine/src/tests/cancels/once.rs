@@ -2,7 +2,7 @@
 
 use durahub_proto::wire::history_event::EventType;
 
-use super::undoing::replacement;
+use super::compensation::replacement;
 use super::*;
 use crate::command::SendEvent;
 use crate::tests::repairs::partition::child;

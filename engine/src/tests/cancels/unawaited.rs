@@ -115,7 +115,7 @@ fn a_cancel_also_drops_an_activity_of_the_turn_that_has_continued_as_new() {
 }
 
 #[test]
-fn the_undoing_of_an_ancestor_drops_the_activities_of_a_failing_turn() {
+fn the_compensation_of_an_ancestor_drops_the_activities_of_a_failing_turn() {
     let mut partition = with_handler("n", true);
     partition.answer("a", vec![crate::tests::repairs::partition::child(1, "c")]);
     let last_turn = [vec![schedule_activity(1)], end(Failed)].concat();

@@ -40,7 +40,7 @@ fn a_parent_that_stops_begins_its_own_compensation() {
         partition.change_rules(|rules| {
             rules.on_cancel.insert("n".into(), "undo".into());
             rules.on_failure.insert("n".into(), "undo".into());
-            rules.undoing.extend(["on-cancel:n".into(), "on-failure:n".into()]);
+            rules.compensation.extend(["on-cancel:n".into(), "on-failure:n".into()]);
         });
         match cause {
             "cancelled" => partition.cancel("a", 600),

@@ -1,4 +1,4 @@
-//! Tests of undoings that are due (S24). The server's tests have the refusals that need several partitions.
+//! Tests of compensations that are due (S24). The server's tests have the refusals that need several partitions.
 
 use super::*;
 use crate::command::{Feature, Purge, PurgeTarget, Repair, Restart, Revision, Waive};
@@ -68,7 +68,7 @@ impl TestPartition {
 }
 
 #[test]
-fn nothing_repeats_or_expires_an_order_until_its_undoing_is_finished_or_waived() {
+fn nothing_repeats_or_expires_an_order_until_its_compensation_is_finished_or_waived() {
     for (has_step, status) in [(true, Failed), (false, Failed), (true, Terminated)] {
         for way in ["waiver", "purge", "completion"] {
             let mut partition = with_handler("n", true);
@@ -122,7 +122,7 @@ fn a_restarted_handler_is_still_due_after_its_rule_has_gone() {
     let handler = partition.leave_due("a", true, Failed);
     assert!(partition.try_restart(&handler));
     partition.take_turn(&handler, end(Failed));
-    partition.change_rules(|rules| rules.undoing.clear());
+    partition.change_rules(|rules| rules.compensation.clear());
     assert!(!partition.try_purge(&handler, true));
 }
 
@@ -151,7 +151,7 @@ fn neither_the_parent_nor_a_client_can_use_the_id_before_the_waiver() {
 }
 
 #[test]
-fn no_purge_frees_the_id_of_a_child_whose_undoing_is_due() {
+fn no_purge_frees_the_id_of_a_child_whose_compensation_is_due() {
     for is_old_command in [false, true] {
         let mut partition = with_handler("c", true);
         partition.answer("a", vec![child(1, "c")]);

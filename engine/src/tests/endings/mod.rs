@@ -152,8 +152,8 @@ impl EndingSimulation {
                 let is_cancel = prefix == EndRules::ON_CANCEL;
                 let handlers = if is_cancel { &mut rules.on_cancel } else { &mut rules.on_failure };
                 handlers.insert(name.into(), "Undo".into());
-                if self.has(Feature::Undoing) && !self.random.one_in(3) {
-                    rules.undoing.push(format!("{prefix}{name}"));
+                if self.has(Feature::Compensations) && !self.random.one_in(3) {
+                    rules.compensation.push(format!("{prefix}{name}"));
                 }
             }
             if self.random.one_in(2) {

@@ -194,7 +194,7 @@ impl EndingSimulation {
             instance_id: instance.into(),
             output: None,
             recursive: self.random.one_in(2),
-            no_handler: self.has(Feature::Undoing) && self.random.one_in(5),
+            no_handler: self.has(Feature::Compensations) && self.random.one_in(5),
         };
         Command::Terminate(Terminate { hub: HUB, request })
     }

@@ -8,8 +8,8 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::{ENTITY, EndingSimulation, HUB, SECOND};
 use crate::command::{
-    CompleteActivity, CompleteBatch, CompleteTurn, EndPauses, FailTurn, Feature, HoldTurn, TurnId,
-    WithdrawActivities, WithdrawAttempt,
+    CompleteActivity, CompleteBatch, CompleteTurn, EndBackoffs, FailTurn, Feature, HoldTurn,
+    TurnId, WithdrawActivities, WithdrawAttempt,
 };
 use crate::event::failure;
 use crate::state::tables::TASKS;
@@ -158,7 +158,7 @@ impl EndingSimulation {
     /// No worker gets an activity in its pause.
     pub(super) fn open_activities(&self) -> Vec<ActionKey> {
         let all = self.partitions().flat_map(|it| TASKS.with(()).rows(self.rows(it)));
-        all.filter(|(item, task)| !read::is_paused(self.rows_of(&item.at.instance), item, task))
+        all.filter(|(item, task)| !read::is_in_backoff(self.rows_of(&item.at.instance), item, task))
             .map(|(item, _)| item)
             .collect()
     }
@@ -211,7 +211,7 @@ impl EndingSimulation {
         }
         if self.random.one_in(3) {
             let tasks = vec![task_id(&item.next_attempt())];
-            let _ = self.request(instance, Command::EndPauses(EndPauses { hub: HUB, tasks }));
+            let _ = self.request(instance, Command::EndBackoffs(EndBackoffs { hub: HUB, tasks }));
         }
     }
 

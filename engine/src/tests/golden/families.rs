@@ -19,7 +19,7 @@ pub(super) fn records() -> Vec<Entry> {
     let diagnosis = Diagnosis {
         record: set(),
         is_match: true,
-        is_undoing_handler: true,
+        is_compensation_handler: true,
         children: vec![DiagnosedChild::default()],
         has_completed_child: true,
         refusal: Some(1),

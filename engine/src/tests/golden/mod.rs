@@ -20,6 +20,7 @@
 mod bytes;
 mod cancels;
 mod commands;
+mod compensation;
 mod dashboard;
 mod entities;
 mod families;
@@ -36,7 +37,6 @@ mod retries;
 mod schedules;
 mod search;
 mod source;
-mod undoing;
 mod waivers;
 
 use std::collections::BTreeSet;
@@ -112,7 +112,7 @@ fn tables() -> Vec<Entry> {
         requests::records(),
         search::records(),
         cancels::records(),
-        undoing::records(),
+        compensation::records(),
         retries::records(),
         waivers::records(),
         families::records(),

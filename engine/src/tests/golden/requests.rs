@@ -198,7 +198,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(
             TimerRecord {
                 kind: TimerKind::Backlog.into(),
-                is_retry_pause: true,
+                is_backoff: true,
                 limited_steps: 7,
                 ..Default::default()
             },

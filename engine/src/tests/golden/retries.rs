@@ -3,7 +3,7 @@
 use super::cancels::set;
 use super::commands::command;
 use super::{Entry, record};
-use crate::command::{CompleteActivity, EndPauses, TaskId, WithdrawAttempt};
+use crate::command::{CompleteActivity, EndBackoffs, TaskId, WithdrawAttempt};
 use crate::read::{
     DetailsAnswer, ListRetries, ListedRetry, OpenSteps, RetriedActivity, RetriedStep,
     RetriesAnswer, RetryProgress,
@@ -14,8 +14,8 @@ use crate::{Command, EventExtension, TaskRecord};
 pub(super) fn commands() -> Vec<Entry> {
     vec![
         command(
-            Command::EndPauses,
-            EndPauses { hub: 7, tasks: vec![TaskId::default()] },
+            Command::EndBackoffs,
+            EndBackoffs { hub: 7, tasks: vec![TaskId::default()] },
             &["0801b20904 0807 1200"],
         ),
         command(Command::WithdrawAttempt, WithdrawAttempt::default(), &["0801ba0902 0a00"]),
@@ -45,7 +45,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(DetailsAnswer { retries: retries(), ..Default::default() }, &["2a0412001a00"]),
         record(ListRetries { hub: 1, through: 2, after: set() }, &["0801 1002 1a020a00"]),
         record(
-            ListedRetry { name: "a".into(), since: 3, is_paused: true, ..Default::default() },
+            ListedRetry { name: "a".into(), since: 3, is_in_backoff: true, ..Default::default() },
             &["0a00 120161 1803 2001"],
         ),
         record(

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 /// Returns the text of each source file of the engine.
 fn texts() -> Vec<String> {
-    let mut folders = vec![PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))];
+    let mut directories = vec![PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src"))];
     let mut texts = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory).unwrap().map(Result::unwrap) {
             match entry.path() {
-                path if path.is_dir() => folders.push(path),
+                path if path.is_dir() => directories.push(path),
                 path if path.extension().is_some_and(|extension| extension == "rs") => {
                     texts.push(std::fs::read_to_string(path).unwrap());
                 }

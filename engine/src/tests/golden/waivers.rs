@@ -39,7 +39,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(
             EndState {
                 is_waived: true,
-                is_undoing: true,
+                is_compensation: true,
                 needs_person: true,
                 ..Default::default()
             },

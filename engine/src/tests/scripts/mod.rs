@@ -71,13 +71,13 @@ fn scripts_of_old_logs_keep_their_output() {
     run_scripts("testscripts/old_logs", 0, &Rows::new());
 }
 
-/// Each script of the folder begins with `rows`.
-fn run_scripts(folder: &str, command_set: u32, rows: &Rows) {
-    let folder = format!("{}/src/tests/{folder}", env!("CARGO_MANIFEST_DIR"));
-    let entries = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
+/// Each script of the directory begins with `rows`.
+fn run_scripts(directory: &str, command_set: u32, rows: &Rows) {
+    let directory = format!("{}/src/tests/{directory}", env!("CARGO_MANIFEST_DIR"));
+    let entries = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = entries.filter(|path| path.is_file()).collect();
     paths.sort();
-    assert!(!paths.is_empty(), "{folder} has no scripts");
+    assert!(!paths.is_empty(), "{directory} has no scripts");
     for path in paths {
         let partition = TestPartition {
             rows: rows.clone(),
@@ -215,7 +215,7 @@ impl goldenscript::Runner for ScriptPartition {
                 let task = command::TaskId { hub: HUB, instance, generation, number };
                 Ok(self.propose(match command.name.as_str() {
                     "end-pause" => {
-                        Command::EndPauses(command::EndPauses { hub: HUB, tasks: vec![task] })
+                        Command::EndBackoffs(command::EndBackoffs { hub: HUB, tasks: vec![task] })
                     }
                     _ => Command::WithdrawAttempt(command::WithdrawAttempt { task }),
                 }))
@@ -257,7 +257,7 @@ impl goldenscript::Runner for ScriptPartition {
                 let name = args.next()?.to_lowercase();
                 let mut rules = EndRules { revision: 1, ..Default::default() };
                 let setting = format!("{}{name}", EndRules::ON_CANCEL);
-                rules.undoing.extend(args.value("undoes").map(|_| setting));
+                rules.compensation.extend(args.value("undoes").map(|_| setting));
                 rules.on_cancel.insert(name, args.next()?);
                 Ok(self.propose(Command::CopyEndRules(command::CopyEndRules { hub: HUB, rules })))
             }

@@ -328,11 +328,11 @@ impl HubView {
         if let Some(unawaited) = record.unawaited().filter(|it| !it.dropped.is_empty()) {
             Arc::make_mut(&mut run.summary).mark_dropped(unawaited.dropped.clone());
         }
-        if let Some(undoing) = record.postponed_end()
+        if let Some(compensation) = record.postponed_end()
             && record.handler().is_some()
         {
             // Only the handler still runs.
-            Arc::make_mut(&mut run.summary).end(Time(undoing.since));
+            Arc::make_mut(&mut run.summary).end(Time(compensation.since));
         }
         if !details.unawaited.is_empty() {
             Arc::make_mut(&mut run.summary).add_unawaited(details.unawaited, run.generation);

@@ -18,7 +18,7 @@ pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {
     let repair =
         |id: &str| html! { a.button.primary href=(form("repair", id)) data-dialog { "Repair…" } };
     let way_out = match reason {
-        SkipReason::DueUndoing => {
+        SkipReason::DueCompensation => {
             html! { (repair(id)) (form_button(&form("waive", instance), "Waive…")) }
         }
         SkipReason::UndoneAncestor => repair(instance),

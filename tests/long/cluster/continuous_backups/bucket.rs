@@ -184,14 +184,14 @@ fn blob_listing(
     objects: &BTreeMap<String, Vec<u8>>,
     directories: &BTreeSet<String>,
     prefix: &str,
-    has_folders: bool,
+    has_directories: bool,
 ) -> String {
     let mut entries = String::new();
-    for name in directories.iter().filter(|name| has_folders && name.starts_with(prefix)) {
+    for name in directories.iter().filter(|name| has_directories && name.starts_with(prefix)) {
         entries += &format!("<BlobPrefix><Name>{name}/</Name></BlobPrefix>");
     }
     for (key, content) in objects {
-        if key.strip_prefix(prefix).is_some_and(|rest| !has_folders || !rest.contains('/')) {
+        if key.strip_prefix(prefix).is_some_and(|rest| !has_directories || !rest.contains('/')) {
             entries += &format!(
                 "<Blob><Name>{key}</Name><Properties><Last-Modified>Fri, 01 Jan 2027 00:00:00 GMT</Last-Modified>\
                  <Content-Type>text/plain</Content-Type><Content-Length>{}</Content-Length></Properties></Blob>",
@@ -204,13 +204,13 @@ fn blob_listing(
     )
 }
 
-fn listing(objects: &BTreeMap<String, Vec<u8>>, prefix: &str, has_folders: bool) -> String {
+fn listing(objects: &BTreeMap<String, Vec<u8>>, prefix: &str, has_directories: bool) -> String {
     let mut entries = BTreeSet::new();
     for (key, content) in objects {
         let Some(rest) = key.strip_prefix(prefix) else { continue };
         entries.insert(match rest.split_once('/') {
-            Some((folder, _)) if has_folders => {
-                format!("<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>")
+            Some((directory, _)) if has_directories => {
+                format!("<CommonPrefixes><Prefix>{prefix}{directory}/</Prefix></CommonPrefixes>")
             }
             _ => format!(
                 "<Contents><Key>{key}</Key><Size>{}</Size><LastModified>2027-01-01T00:00:00Z</LastModified></Contents>",

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use age::secrecy::ExposeSecret as _;
 use age::x25519::Identity;
-use harness::platform::copy_folder;
+use harness::platform::copy_directory;
 use harness::wait::until;
 use tempfile::NamedTempFile;
 
@@ -114,7 +114,7 @@ async fn chain_that_begins_after_an_hour_succeeds_the_missing_one() {
     // The operator adds the files from the mount point.
     let found: PathBuf = drive.path().parent().unwrap().with_file_name("other").join("backups");
     for name in fs::read_dir(&found).unwrap().map(|it| it.unwrap().file_name()) {
-        copy_folder(&found.join(&name), &drive.path().join(name));
+        copy_directory(&found.join(&name), &drive.path().join(name));
     }
     assert_eq!(drive.names("chain").len(), 3);
     assert_eq!(location.restored(&[]).await, "abc");
@@ -133,14 +133,14 @@ async fn return_to_an_earlier_location_needs_a_choice_only_from_an_older_copy() 
         drive.location.add_moment(&cluster, id).await;
         cluster.terminate(1).await;
         if id == "a" {
-            copy_folder(&cluster.data(1), &copy.path().join("data"));
+            copy_directory(&cluster.data(1), &copy.path().join("data"));
         }
     }
     assert_eq!(first.names("chain").len(), 2);
     assert_eq!(first.location.restored(&[]).await, "abcd");
 
     fs::remove_dir_all(cluster.data(1)).unwrap();
-    copy_folder(&copy.path().join("data"), &cluster.data(1));
+    copy_directory(&copy.path().join("data"), &cluster.data(1));
     cluster.restart(1).await;
     first.location.add_moment(&cluster, "e").await;
     let refusal = printed(&first.location.try_restore(&[]).await.1, 1);

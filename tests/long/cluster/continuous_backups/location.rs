@@ -23,29 +23,29 @@ pub(super) struct Location {
     pub(super) variables: Vec<(String, String)>,
 }
 
-/// A folder for backups, on a drive that can fail.
+/// A directory for backups, on a drive that can fail.
 pub(super) struct Drive {
     pub(super) location: Location,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Drive {
     /// During an outage of this drive, each call fails.
     pub(super) fn new() -> Drive {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("drive/backups");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("drive/backups");
         fs::create_dir_all(&path).unwrap();
-        fs::write(folder.path().join("other"), "").unwrap();
+        fs::write(directory.path().join("other"), "").unwrap();
         Drive {
             location: Location { text: path.display().to_string(), variables: Vec::new() },
-            folder,
+            directory,
         }
     }
 
-    /// During an outage, this drive looks like an empty folder.
+    /// During an outage, this drive looks like an empty directory.
     pub(super) fn with_mount_point() -> Drive {
         let drive = Drive::new();
-        let other = drive.folder.path().join("other");
+        let other = drive.directory.path().join("other");
         fs::remove_file(&other).unwrap();
         fs::create_dir(other).unwrap();
         drive
@@ -57,7 +57,7 @@ impl Drive {
 
     /// Begins or ends an outage.
     pub(super) fn switch(&self) {
-        let [drive, other] = ["drive", "other"].map(|name| self.folder.path().join(name));
+        let [drive, other] = ["drive", "other"].map(|name| self.directory.path().join(name));
         renameat_with(CWD, drive, CWD, other, RenameFlags::EXCHANGE).unwrap();
     }
 
@@ -154,7 +154,7 @@ impl Location {
         self.next_moment(cluster).await
     }
 
-    /// Restores into the folder of a single node, and does not start it. `args` can have another `--from`.
+    /// Restores into the directory of a single node, and does not start it. `args` can have another `--from`.
     pub(super) async fn try_restore(&self, args: &[&str]) -> (Cluster, Output) {
         let cluster = Cluster::prepare(ClusterOptions { members: 1, ..Default::default() }).await;
         let data = cluster.data(1);

@@ -148,7 +148,7 @@ async fn copy_with_a_new_id_stores_nothing_in_the_location_of_the_original() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn copy_of_a_folder_of_the_previous_version_stores_nothing_there_either() {
+async fn copy_of_a_directory_of_the_previous_version_stores_nothing_there_either() {
     check_copy_with_new_id(Some(previous_binary())).await;
 }
 

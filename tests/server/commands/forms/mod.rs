@@ -82,9 +82,11 @@ async fn act(server: &TestServer, program: Option<&str>, form: &str, input: &str
         command += " --yes";
     }
     let binary = harness::binary();
-    let folder = Path::new(&binary).parent().unwrap().display();
+    let directory = Path::new(&binary).parent().unwrap().display();
     let mut shell = tokio::process::Command::new("sh");
-    shell.env("PATH", format!("{folder}:{}", std::env::var("PATH").unwrap())).env("no_proxy", "*");
+    shell
+        .env("PATH", format!("{directory}:{}", std::env::var("PATH").unwrap()))
+        .env("no_proxy", "*");
     format!("{command}: {:?}", finish(shell.args(["-c", &command])).await)
 }
 

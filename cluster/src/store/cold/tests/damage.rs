@@ -32,7 +32,8 @@ fn contents(paths: &[PathBuf]) -> BTreeMap<String, Vec<u8>> {
 
 /// The files that the last resort with this number has kept.
 fn lost(replica: &Replica, number: u32) -> BTreeMap<String, Vec<u8>> {
-    let files = fs::read_dir(replica.folder.path().join(format!("cold/lost/1-{number}"))).unwrap();
+    let files =
+        fs::read_dir(replica.directory.path().join(format!("cold/lost/1-{number}"))).unwrap();
     contents(&Vec::from_iter(files.map(|file| file.unwrap().path())))
 }
 
@@ -47,7 +48,7 @@ fn refusal(replica: &Replica) -> String {
 fn open_again(replica: &Replica) -> ColdGroup {
     let (cold, database) = (replica.cold(), replica.cold().change().database.clone());
     let tier =
-        super::super::ColdTier::open(cold.folder.parent().unwrap(), vec![database], ON, 1 << 20);
+        super::super::ColdTier::open(cold.directory.parent().unwrap(), vec![database], ON, 1 << 20);
     tier.unwrap().groups.pop().unwrap()
 }
 
@@ -260,10 +261,10 @@ fn each_last_resort_keeps_the_files_that_have_no_manifest() {
 }
 
 #[test]
-fn the_last_resort_keeps_the_hot_rows_if_the_folder_is_lost() {
+fn the_last_resort_keeps_the_hot_rows_if_the_directory_is_lost() {
     let mut replica = replica_with_cold_rows();
     replica.put('c', 10..11, 5);
-    fs::remove_dir_all(&replica.cold().folder).unwrap();
+    fs::remove_dir_all(&replica.cold().directory).unwrap();
     let mut replica = replica.reopen(ON);
     replica.rows.verify(false).unwrap();
     replica.expected = Model::from([(key('c', 10), noise(10, 5))]);

@@ -58,7 +58,7 @@ struct Replica {
     rows: Arc<StateRows>,
     expected: Model,
     faults: Arc<Mutex<Vec<String>>>,
-    folder: Arc<tempfile::TempDir>,
+    directory: Arc<tempfile::TempDir>,
 }
 
 impl Replica {
@@ -72,24 +72,24 @@ impl Replica {
         replica
     }
 
-    fn open(folder: Arc<tempfile::TempDir>, cold: ColdOptions, expected: Model) -> Self {
+    fn open(directory: Arc<tempfile::TempDir>, cold: ColdOptions, expected: Model) -> Self {
         let options = DatabaseOptions { cold, ..DatabaseOptions::for_test(2) };
-        let engine = Arc::new(SledEngine::open(folder.path(), options).unwrap());
+        let engine = Arc::new(SledEngine::open(directory.path(), options).unwrap());
         engine.cold_tier().unwrap().allow_moves();
         let faults = Arc::<Mutex<Vec<String>>>::default();
         let reported = Arc::clone(&faults);
         let fault = FaultHook::new(move |text| reported.lock().push(text.to_owned()));
         let rows = Arc::new(StateRows::new(engine.clone(), 1, fault));
-        Self { engine, rows, expected, faults, folder }
+        Self { engine, rows, expected, faults, directory }
     }
 
     /// Closes the engine, and opens it again without a check of the rows.
     fn reopen(self, cold: ColdOptions) -> Self {
         self.engine.sync().unwrap();
         self.engine.close();
-        let Self { folder, expected, engine, rows, .. } = self;
+        let Self { directory, expected, engine, rows, .. } = self;
         drop((engine, rows));
-        Self::open(folder, cold, expected)
+        Self::open(directory, cold, expected)
     }
 
     fn restart(self, cold: ColdOptions) -> Self {
@@ -185,14 +185,14 @@ fn only_the_named_tables_leave_the_database() {
 
 #[test]
 fn nothing_moves_before_it_is_allowed() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let options = DatabaseOptions { cold: ON, ..DatabaseOptions::for_test(2) };
-    let engine = Arc::new(SledEngine::open(folder.path(), options).unwrap());
+    let engine = Arc::new(SledEngine::open(directory.path(), options).unwrap());
     let rows = StateRows::new(engine.clone(), 1, FaultHook::default());
     let mut snapshot = (0..500).map(|number| (key('c', number), noise(number, 100)));
     rows.replace(b"applied".to_vec(), || Ok(snapshot.next())).unwrap();
     engine.move_rows(1).unwrap();
-    assert!(!folder.path().join("cold").exists());
+    assert!(!directory.path().join("cold").exists());
 }
 
 #[test]

@@ -117,9 +117,9 @@ fn a_purge_just_before_a_restart_still_returns_its_space() {
     assert_eq!(replica.file_bytes(), 0);
 }
 
-fn database_folders(replica: &Replica) -> Vec<PathBuf> {
-    let folders = fs::read_dir(replica.folder.path().join("sled")).unwrap();
-    let mut paths: Vec<_> = folders.map(|folder| folder.unwrap().path()).collect();
+fn database_directories(replica: &Replica) -> Vec<PathBuf> {
+    let directories = fs::read_dir(replica.directory.path().join("sled")).unwrap();
+    let mut paths: Vec<_> = directories.map(|directory| directory.unwrap().path()).collect();
     paths.sort();
     paths
 }
@@ -130,10 +130,10 @@ fn a_purge_beside_a_backlog_returns_its_space_without_a_copy() {
     replica.put('d', 0..100, 100_000);
     replica.put('c', 0..300, 1000);
     replica.engine.compact_all().unwrap().unwrap();
-    let folders = database_folders(&replica);
+    let directories = database_directories(&replica);
     replica.delete('c', 0..300);
     while replica.engine.compact(Urgency::Idle).unwrap() {}
-    assert_eq!((replica.file_bytes(), database_folders(&replica)), (0, folders));
+    assert_eq!((replica.file_bytes(), database_directories(&replica)), (0, directories));
     replica.restart(ON).assert_rows();
 }
 
@@ -173,7 +173,7 @@ fn a_requested_compaction_fails_as_long_as_a_merge_fails() {
     replica.delete('c', 7..8);
     replica.move_rows();
     let last = super::super::group::id_of(replica.files().last().unwrap()).unwrap();
-    let next_file = replica.cold().folder.join((last + 1).to_string());
+    let next_file = replica.cold().directory.join((last + 1).to_string());
     fs::create_dir(next_file).unwrap();
     let error = replica.engine.compact_all().unwrap().unwrap_err();
     assert!(error.to_string().starts_with("partition 1 cannot merge its cold files: "), "{error}");

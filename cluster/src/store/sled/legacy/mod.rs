@@ -1,7 +1,7 @@
 //! The shared database of format 3 and older, which has the rows of all shards.
 //!
 //! The node *splits* it: a compaction gives each shard its own database. But the disk may be too full for that, or an older version may
-//! still need the folder. Until then, a [`SledEngine`] runs on the shared database, with other rules for the disk space.
+//! still need the directory. Until then, a [`SledEngine`] runs on the shared database, with other rules for the disk space.
 //!
 //! - [`split`]: the split, and the preparation of a purge that makes room for it;
 //! - [`space`]: keeps the disk from filling up;
@@ -26,14 +26,14 @@ use parking_lot::Mutex;
 use self::split::SplitState;
 use self::table::SharedTable;
 use super::database::{Database, Sharing, Tables};
-use super::folders::Folders;
+use super::directories::Directories;
 use super::{SledEngine, database_cache_bytes, spaces};
 use crate::store::cold::ColdTier;
 use crate::store::disk::DatabaseOptions;
 use crate::store::space::DiskSpace;
 use crate::store::{KeySpace, KeyValueEngine, RowVisitor, WriteBatch};
 
-/// The engine of a folder that had a shared database at the start of the node.
+/// The engine of a directory that had a shared database at the start of the node.
 pub(super) struct SharedEngine {
     engine: SledEngine,
     /// These references are weak, because a table keeps its database open.
@@ -44,11 +44,11 @@ pub(super) struct SharedEngine {
 }
 
 impl SharedEngine {
-    /// `shared` is the folder of the shared database.
+    /// `shared` is the directory of the shared database.
     pub(super) fn open(
         data: &Path,
         options: DatabaseOptions,
-        folders: Folders,
+        directories: Directories,
         shared: &Path,
     ) -> io::Result<Self> {
         let (cache_bytes, mut tables) = (database_cache_bytes(data, options), BTreeMap::new());
@@ -61,7 +61,8 @@ impl SharedEngine {
             }
             Ok(opened)
         })?;
-        let engine = SledEngine::with_folders(data, options, folders, Some(&Arc::new(database)))?;
+        let engine =
+            SledEngine::with_directories(data, options, directories, Some(&Arc::new(database)))?;
         Ok(Self { engine, tables, split: SplitState::default(), last_write: Mutex::default() })
     }
 

@@ -123,7 +123,7 @@ impl DiskSpace for SharedEngine {
 
     fn deletion_obstacle(&self) -> Option<String> {
         // A running copy returns its space soon, and writes wait for it.
-        if self.engine.folders.is_locked() {
+        if self.engine.directories.is_locked() {
             return None;
         }
         let disk = self.engine.reserve.disk().ok()?;

@@ -19,7 +19,7 @@ const PURGE_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct SplitState {
-    /// False while an older version may still have to open the folder.
+    /// False while an older version may still have to open the directory.
     pub(super) is_allowed: AtomicBool,
     /// True while the tables are being frozen. A write would restart this work.
     pub(super) is_freezing: AtomicBool,
@@ -75,7 +75,7 @@ impl SharedEngine {
 
     /// Gives each shard its own database. Returns false if that is not possible now.
     pub(super) fn split(&self, is_slow: bool) -> io::Result<bool> {
-        let mut folders = self.engine.folders.lock();
+        let mut directories = self.engine.directories.lock();
         let Some(before_bytes) = self.shared_bytes() else { return Ok(false) };
         if self.obstacle().is_some() {
             return Ok(false);
@@ -83,7 +83,7 @@ impl SharedEngine {
         let started = Instant::now();
         for shard in self.shared_shards() {
             let options = CopyOptions { max_bytes: u64::MAX, is_slow, dropped: None };
-            if let Err(reason) = self.engine.compact_shard(&mut folders, shard, options)? {
+            if let Err(reason) = self.engine.compact_shard(&mut directories, shard, options)? {
                 tracing::warn!(%reason, "stopped the split of the database; the node will try again");
                 self.engine.space.backoffs.lock()[shard].note_failure(&reason);
                 return Ok(false);
@@ -101,7 +101,7 @@ impl SharedEngine {
     /// Freezes the tables, so that deletions need almost no space.
     pub(super) fn freeze(&self) -> io::Result<()> {
         // Keeps the database open.
-        let _folders = self.engine.folders.lock();
+        let _directories = self.engine.directories.lock();
         let started = Instant::now();
         let frozen = self.freeze_tables();
         if self.split.is_freezing.swap(false, Ordering::AcqRel) && frozen.is_ok() {

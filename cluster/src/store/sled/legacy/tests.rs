@@ -8,22 +8,22 @@ use crate::store::sled::tests::{
 use crate::store::space::{RowTotals, Urgency};
 use crate::wait::{blocking, received, until};
 
-fn folder_of_format_3() -> tempfile::TempDir {
+fn directory_of_format_3() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
     dir
 }
 
 fn open(path: &Path) -> SharedEngine {
-    let folders = Folders::open(&path.join("sled"), 3).unwrap();
-    let shared = folders.shared().unwrap();
-    SharedEngine::open(path, DatabaseOptions::for_test(3), folders, &shared).unwrap()
+    let directories = Directories::open(&path.join("sled"), 3).unwrap();
+    let shared = directories.shared().unwrap();
+    SharedEngine::open(path, DatabaseOptions::for_test(3), directories, &shared).unwrap()
 }
 
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn shared_database_is_split_only_when_that_is_allowed() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = with_few_live_rows(dir.path(), open);
     assert!(!engine.compact(Urgency::Short).unwrap());
     engine.compact_all().unwrap().unwrap_err();
@@ -31,7 +31,11 @@ fn shared_database_is_split_only_when_that_is_allowed() {
     assert!(!dir.path().join("sled/shard-1.1").exists());
 
     // The process ends after the first shard.
-    engine.engine.compact_shard(&mut engine.engine.folders.lock(), 2, UNBOUNDED).unwrap().unwrap();
+    engine
+        .engine
+        .compact_shard(&mut engine.engine.directories.lock(), 2, UNBOUNDED)
+        .unwrap()
+        .unwrap();
     engine.close();
     let engine = open(dir.path());
     assert!(engine.has_shared_database());
@@ -53,7 +57,7 @@ fn is_frozen(engine: &SharedEngine) -> bool {
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = with_few_live_rows(dir.path(), open);
     let is_frozen_at = |urgency| !engine.compact(urgency).unwrap() && is_frozen(&engine);
     // No disk has space for a copy of these rows.
@@ -72,7 +76,7 @@ fn shared_database_is_frozen_only_on_a_full_disk_and_after_the_upgrade() {
 
 #[test]
 fn writes_wait_while_the_tables_are_being_frozen() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = open(dir.path());
     let database = &engine.engine.shards[1].database;
     std::thread::scope(|scope| {
@@ -91,7 +95,7 @@ fn writes_wait_while_the_tables_are_being_frozen() {
 
 #[test]
 fn table_is_not_frozen_with_the_positions_from_before_a_write() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = open(dir.path());
     let write = || engine.write(STATE, vec![(vec![1], Some(vec![1]))]).unwrap();
     table(&engine).try_freeze(write).unwrap();
@@ -101,7 +105,7 @@ fn table_is_not_frozen_with_the_positions_from_before_a_write() {
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let (mut engine, mut random) = (open(dir.path()), fastrand::Rng::with_seed(1));
     // Some keys are the beginning of others.
     let key = |number: u32| number.to_string().into_bytes();
@@ -145,7 +149,7 @@ fn frozen_table_has_the_rows_of_a_map_after_random_writes_and_restarts() {
 
 #[test]
 fn scan_of_a_frozen_table_returns_no_replaced_value_of_a_row_that_is_deleted_meanwhile() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = open(dir.path());
     let write = |keys: std::ops::Range<u8>, value: Option<Vec<u8>>| {
         engine.write(STATE, keys.map(|key| (vec![key], value.clone())).collect()).unwrap();
@@ -163,7 +167,7 @@ fn scan_of_a_frozen_table_returns_no_replaced_value_of_a_row_that_is_deleted_mea
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn deletions_from_a_frozen_table_need_only_a_few_bytes_each() {
-    let dir = folder_of_format_3();
+    let dir = directory_of_format_3();
     let engine = open(dir.path());
     let mut keys: Vec<_> = (0..20_000_u32).map(|it| it.to_be_bytes().to_vec()).collect();
     fastrand::Rng::with_seed(1).shuffle(&mut keys);

@@ -141,7 +141,7 @@ impl Plan<'_> {
         !self.predates(Feature::Waivers) && record.handler_before_purge().is_some()
     }
 
-    /// Retention waits for the activities that an orchestration has not awaited, for an undoing that is due, and for the end of the
+    /// Retention waits for the activities that an orchestration has not awaited, for a compensation that is due, and for the end of the
     /// retention of each replaced run.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         !record.earlier().replaced_runs().is_empty()

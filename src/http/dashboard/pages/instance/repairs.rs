@@ -17,11 +17,11 @@ const EVENTS_MAX: usize = 5;
 
 /// Whether the page offers "Repair". A completed parent cannot take the failure of a child back, so it gets no such offer.
 pub(super) fn needs_repair(instance: &Instance, children: &Children) -> bool {
-    let has_failed_undoing = instance.ending.as_ref().is_some_and(|it| {
+    let has_failed_compensation = instance.ending.as_ref().is_some_and(|it| {
         it.handler_undoes && it.handler_status == Some(InstanceStatus::Failed) && !it.is_waived
     });
     instance.status == InstanceStatus::Failed
-        || has_failed_undoing
+        || has_failed_compensation
         || (!instance.status.has_ended() && children.have_failure())
 }
 

@@ -1,4 +1,4 @@
-//! How to connect a first worker. The programs in this folder have fields such as `$HUB` for the values of this server.
+//! How to connect a first worker. The programs in this directory have fields such as `$HUB` for the values of this server.
 
 use maud::{Markup, html};
 

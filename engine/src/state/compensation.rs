@@ -1,4 +1,4 @@
-//! The parts of an instance record for a handler that undoes. `decide/endings/undoing.rs` explains its steps.
+//! The parts of an instance record for a handler that undoes. `decide/endings/compensation.rs` explains its steps.
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
@@ -7,9 +7,9 @@ use super::{EndRules, InstanceRecord, NamePattern};
 /// Each descendant stores the names of its ancestors. Above this number, they count as unknown.
 const NAMES_MAX: usize = 32;
 
-/// The end of an orchestration that has had its last turn, and waits for its undoing.
+/// The end of an orchestration that has had its last turn, and waits for its compensation.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Undoing {
+pub struct PostponedEnd {
     /// The last event of the history, which is still missing there.
     #[prost(message, required, tag = "1")]
     pub end: wire::ExecutionCompletedEvent,
@@ -24,7 +24,7 @@ pub struct Undoing {
     pub is_cancelled: bool,
 }
 
-/// The orchestrations that keep their permits while they wait for this one. An instance is an ancestor of its undoing handler.
+/// The orchestrations that keep their permits while they wait for this one. An instance is an ancestor of its compensation handler.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Ancestors {
     /// Their names in lower case. Empty if they are unknown.
@@ -32,7 +32,7 @@ pub struct Ancestors {
     pub names: Vec<String>,
     /// Whether this orchestration is a handler that undoes, or a descendant of one.
     #[prost(bool, tag = "2")]
-    pub await_undoing: bool,
+    pub await_compensation: bool,
 }
 
 impl Ancestors {
@@ -50,9 +50,9 @@ impl Ancestors {
         ancestors
     }
 
-    /// Whether an undoing could wait for ever, if it needed a permit of the limit for the names in `pattern`.
-    pub fn may_block_undoing(&self, pattern: &str) -> bool {
-        self.await_undoing
+    /// Whether a compensation could wait for ever, if it needed a permit of the limit for the names in `pattern`.
+    pub fn may_block_compensation(&self, pattern: &str) -> bool {
+        self.await_compensation
             && (self.names.is_empty()
                 || self.names.iter().any(|name| NamePattern(pattern).matches(name)))
     }
@@ -65,19 +65,19 @@ impl InstanceRecord {
     }
 
     /// Whether the own handler undoes, and has completed.
-    pub(crate) fn has_completed_undoing(&self) -> bool {
+    pub(crate) fn has_completed_compensation(&self) -> bool {
         let handler = self.handler();
         handler.is_some_and(|it| it.undoes && it.status() == OrchestrationStatus::Completed)
     }
 
     /// Returns the id of the handler for which a purge must wait.
     ///
-    /// A child whose undoing is due keeps its id occupied. Otherwise its parent's retry would find the id free, and pay again.
+    /// A child whose compensation is due keeps its id occupied. Otherwise its parent's retry would find the id free, and pay again.
     pub fn handler_before_purge(&self) -> Option<&String> {
         self.due_handler().filter(|_| self.parent().is_some())
     }
 
-    /// Returns the id of the own handler, while its undoing is due.
+    /// Returns the id of the own handler, while its compensation is due.
     pub(crate) fn due_handler(&self) -> Option<&String> {
         self.handler().filter(|it| it.is_due()).map(|it| &it.instance)
     }
@@ -88,15 +88,15 @@ impl InstanceRecord {
         self.kept().given_to_handler().unwrap_or(unknown) as usize
     }
 
-    /// Whether this is a handler whose undoing is due.
+    /// Whether this is a handler whose compensation is due.
     pub fn is_due(&self, rules: &EndRules) -> bool {
         self.is_handler()
-            && rules.is_undoing(self)
+            && rules.is_compensation(self)
             && self.status() != OrchestrationStatus::Completed
             && !self.is_waived()
     }
 
-    /// Whether this is a handler that a person must look at: it has failed, or has ended while its undoing is due.
+    /// Whether this is a handler that a person must look at: it has failed, or has ended while its compensation is due.
     pub(crate) fn needs_person(&self, rules: &EndRules) -> bool {
         let has_failed = self.status() == OrchestrationStatus::Failed;
         (has_failed && self.is_handler() && !self.is_waived())

@@ -1,13 +1,13 @@
 //! Data of each released format opens whole, and its open orchestrations run to their end.
 //!
-//! `formats/NAME.tar.gz` contains the folder `data` or `backups` that the commit in its name has written, and the file
+//! `formats/NAME.tar.gz` contains the directory `data` or `backups` that the commit in its name has written, and the file
 //! `expected` with that version's answers. After a release, add its files:
 //!
 //! ```text
-//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-6-COMMIT cargo test --test server data_folder::formats::write_files -- --ignored
+//! DURAHUB_TEST_BINARY=PROGRAM DURAHUB_FORMAT=format-6-COMMIT cargo test --test server data_directory::formats::write_files -- --ignored
 //! ```
 //!
-//! A name that begins with `backup` stores a backup instead of the data folder. One that begins with `continuous` stores the
+//! A name that begins with `backup` stores a backup instead of the data directory. One that begins with `continuous` stores the
 //! location of a continuous backup, whose restore applies all commands again and compares the state hashes. A name
 //! that ends with `cold` has cold rows. Let `use_operator_commands` use the new commands of the release first. Never replace a file.
 
@@ -290,14 +290,14 @@ async fn assert_has_operator_results(server: &TestServer) {
     assert_eq!(count(server, "id:stopped*+name:Undo").await, 0);
 }
 
-/// Waits until the continuous backup in the folder `backups` has all changes so far.
-async fn wait_for_moment(server: &TestServer, folder: &Path) {
+/// Waits until the continuous backup in the directory `backups` has all changes so far.
+async fn wait_for_moment(server: &TestServer, directory: &Path) {
     let now = SystemTime::now();
     until("a later moment is stored", async || {
         // An idle node stores no moment.
         signal(&server.client_in("operated"), "@noise@key").await;
         let mut list = Command::new(server.command().get_program());
-        list.args(["backup", "list", "--from=backups", "--output=json"]).current_dir(folder);
+        list.args(["backup", "list", "--from=backups", "--output=json"]).current_dir(directory);
         let backups: Vec<Value> = serde_json::from_slice(&output(&mut list).stdout).unwrap();
         let mut ends = backups.iter().filter_map(|it| it["restorable"]["until"].as_str());
         ends.any(|end| humantime::parse_rfc3339(end).unwrap() > now)
@@ -343,7 +343,7 @@ async fn read_everything(server: &TestServer) -> Vec<(String, Vec<u8>)> {
 }
 
 fn archive(name: &str) -> String {
-    format!("tests/server/data_folder/formats/{name}.tar.gz")
+    format!("tests/server/data_directory/formats/{name}.tar.gz")
 }
 
 #[track_caller]
@@ -361,10 +361,10 @@ fn prepare() -> TestServer {
 #[ignore = "needs DURAHUB_FORMAT and DURAHUB_TEST_BINARY"]
 async fn write_files() {
     let (name, mut server) = (std::env::var("DURAHUB_FORMAT").unwrap(), prepare());
-    let folder = server.data_dir().parent().unwrap().to_owned();
+    let directory = server.data_dir().parent().unwrap().to_owned();
     let is_continuous = name.starts_with("continuous");
     if is_continuous {
-        let location = format!("--backup-to={}", folder.join("backups").display());
+        let location = format!("--backup-to={}", directory.join("backups").display());
         server.options_mut().args.extend([location, "--backup-continuous=1s".into()]);
     }
     let has_cold_rows = name.ends_with("cold");
@@ -387,41 +387,43 @@ async fn write_files() {
         }
     }
     if is_continuous {
-        wait_for_moment(&server, &folder).await;
+        wait_for_moment(&server, &directory).await;
     }
     let lines = read_everything(&server).await.into_iter();
     let lines = lines.map(|(name, bytes)| format!("{name} {}\n", BASE64_STANDARD.encode(bytes)));
-    std::fs::write(folder.join("expected"), lines.collect::<String>()).unwrap();
+    std::fs::write(directory.join("expected"), lines.collect::<String>()).unwrap();
     let is_backup = name.starts_with("backup");
     if is_backup {
         let endpoint = server.addresses.grpc.to_string();
         let mut backup = Command::new(server.command().get_program());
         run(backup
             .args(["backup", "--to", "backups", "--endpoint", &endpoint])
-            .current_dir(&folder));
+            .current_dir(&directory));
     }
     server.kill9();
     let mut tar = Command::new("tar");
     tar.arg("-czSf").arg(harness::project(&archive(&name))).args(["--exclude=reserve", "expected"]);
-    run(tar.arg(if is_backup || is_continuous { "backups" } else { "data" }).current_dir(folder));
+    run(tar
+        .arg(if is_backup || is_continuous { "backups" } else { "data" })
+        .current_dir(directory));
 }
 
 async fn assert_opens_whole(name: &str) -> TestServer {
     let mut server = prepare();
-    let (data, folder) = (server.data_dir(), server.data_dir().parent().unwrap().to_owned());
+    let (data, directory) = (server.data_dir(), server.data_dir().parent().unwrap().to_owned());
     server.unpack(&archive(name));
-    if folder.join("backups").exists() {
+    if directory.join("backups").exists() {
         let mut restore = Command::new(harness::binary());
         run(restore
             .args(["restore", "--from", "backups", "--data-dir", "data"])
-            .current_dir(&folder));
+            .current_dir(&directory));
     }
-    let expected = std::fs::read_to_string(folder.join("expected")).unwrap();
+    let expected = std::fs::read_to_string(directory.join("expected")).unwrap();
     let expected = expected.lines().map(|line| line.split_once(' ').unwrap());
     let expected: Vec<_> = expected
         .map(|(name, text)| (name.to_owned(), BASE64_STANDARD.decode(text).unwrap()))
         .collect();
-    // The second start opens the folder in the newest format.
+    // The second start opens the directory in the newest format.
     for _ in 0..2 {
         server.restart().await;
         let found = read_everything(&server).await;
@@ -462,55 +464,55 @@ async fn finish_instances(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_1_opens_whole() {
+async fn directory_of_format_1_opens_whole() {
     assert_opens_whole("format-1-602975e").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_2_opens_whole() {
+async fn directory_of_format_2_opens_whole() {
     assert_opens_whole("format-2-a5bfab0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_3_opens_whole() {
+async fn directory_of_format_3_opens_whole() {
     assert_opens_whole("format-3-4f2e7ca").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_4_opens_whole() {
+async fn directory_of_format_4_opens_whole() {
     assert_opens_whole("format-4-ca02052").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_5aba2fea_opens_whole() {
+async fn directory_of_5aba2fea_opens_whole() {
     assert_opens_whole("format-4-5aba2fea").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_5_opens_whole() {
+async fn directory_of_format_5_opens_whole() {
     assert_opens_whole("format-5-242eb065").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_6_opens_whole() {
+async fn directory_of_format_6_opens_whole() {
     assert_opens_whole("format-6-288e626b").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_7_opens_whole() {
+async fn directory_of_format_7_opens_whole() {
     assert_opens_whole("format-7-b829a50e").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_with_cold_rows_opens_whole() {
+async fn directory_with_cold_rows_opens_whole() {
     for name in ["format-8-cold", "format-8-b829a50e-cold", "format-9-12098bce-cold"] {
         let server = assert_opens_whole(name).await;
         assert!(server.metric("durahub_store_cold_bytes").await > 0.0);
@@ -570,7 +572,7 @@ async fn continuous_backup_of_b829a50e_is_restored_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_of_format_9_opens_whole() {
+async fn directory_of_format_9_opens_whole() {
     assert_opens_whole("format-9-12098bce").await;
 }
 

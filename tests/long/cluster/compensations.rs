@@ -1,4 +1,4 @@
-//! Due undoings, the rule `once`, unawaited activities and the repair of families, while a cluster is upgraded (S24 to S28).
+//! Due compensations, the rule `once`, unawaited activities and the repair of families, while a cluster is upgraded (S24 to S28).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,9 +1,9 @@
-//! The folders of the databases of one node.
+//! The directories of the databases of one node.
 //!
 //! ```text
 //! shard-3.7/   generation 7 of shard 3. Each compaction creates the next generation
 //!              The manifests of its cold rows lie beside the files of sled
-//! 2/           the shared database of format 3 and older. It has the rows of all shards without a folder
+//! 2/           the shared database of format 3 and older. It has the rows of all shards without a directory
 //! current      the number of the shared database
 //! ```
 //!
@@ -46,23 +46,23 @@ pub(super) fn shard_count(groups: u32) -> usize {
 ///
 /// An engine creates missing databases. So this function must be called first if the node already has data.
 pub(crate) fn missing_file(path: &Path, groups: u32) -> io::Result<Option<PathBuf>> {
-    let folders = Folders::read(path)?;
-    if folders.shared.is_none() && folders.generations.is_empty() {
+    let directories = Directories::read(path)?;
+    if directories.shared.is_none() && directories.generations.is_empty() {
         return Ok(Some(path.to_owned()));
     }
     for shard in 0..shard_count(groups) {
-        let Some(folder) = folders.own(shard).or_else(|| folders.shared()) else {
+        let Some(directory) = directories.own(shard).or_else(|| directories.shared()) else {
             return Ok(Some(path.join(format!("shard-{shard}.*"))));
         };
-        if !has_content(&folder.join(ROWS))? {
-            return Ok(Some(folder.join(ROWS)));
+        if !has_content(&directory.join(ROWS))? {
+            return Ok(Some(directory.join(ROWS)));
         }
     }
     Ok(None)
 }
 
 /// The complete databases of a node.
-pub(super) struct Folders {
+pub(super) struct Directories {
     path: PathBuf,
     shards: usize,
     /// Number of the shared database.
@@ -71,25 +71,25 @@ pub(super) struct Folders {
     generations: BTreeMap<usize, u64>,
 }
 
-impl Folders {
-    /// Finds the databases in `path`. If there is no shared database, creates a folder for each shard without one.
+impl Directories {
+    /// Finds the databases in `path`. If there is no shared database, creates a directory for each shard without one.
     pub(super) fn open(path: &Path, groups: u32) -> io::Result<Self> {
         fs::create_dir_all(path)?;
-        let mut folders = Self { shards: shard_count(groups), ..Self::read(path)? };
-        match folders.shared {
+        let mut directories = Self { shards: shard_count(groups), ..Self::read(path)? };
+        match directories.shared {
             // The previous version needs this file after a rollback.
             Some(number) if read_current(path) != Some(number) => {
                 replace_file(path, CURRENT, format!("{number}\n").as_bytes())?;
             }
             Some(_) => {}
             None => {
-                for shard in 0..folders.shards {
-                    let generation = *folders.generations.entry(shard).or_insert(1);
-                    fs::create_dir_all(folders.folder(shard, generation))?;
+                for shard in 0..directories.shards {
+                    let generation = *directories.generations.entry(shard).or_insert(1);
+                    fs::create_dir_all(directories.directory(shard, generation))?;
                 }
             }
         }
-        Ok(folders)
+        Ok(directories)
     }
 
     fn read(path: &Path) -> io::Result<Self> {
@@ -112,33 +112,33 @@ impl Folders {
         Ok(Self { path: path.to_owned(), shards: 0, shared, generations })
     }
 
-    /// Folder of the database that only this shard uses.
+    /// Directory of the database that only this shard uses.
     pub(super) fn own(&self, shard: usize) -> Option<PathBuf> {
-        self.generations.get(&shard).map(|generation| self.folder(shard, *generation))
+        self.generations.get(&shard).map(|generation| self.directory(shard, *generation))
     }
 
-    /// Folder of the shared database, if a shard still uses it.
+    /// Directory of the shared database, if a shard still uses it.
     pub(super) fn shared(&self) -> Option<PathBuf> {
         let is_used = self.shards == 0 || self.generations.len() < self.shards;
         let number = self.shared?;
         is_used.then(|| self.path.join(number.to_string()))
     }
 
-    /// Folder of the database that has the rows of a shard.
+    /// Directory of the database that has the rows of a shard.
     pub(super) fn current(&self, shard: usize) -> PathBuf {
-        self.own(shard).or_else(|| self.shared()).unwrap_or_else(|| self.folder(shard, 1))
+        self.own(shard).or_else(|| self.shared()).unwrap_or_else(|| self.directory(shard, 1))
     }
 
-    /// Creates the folder for the next generation of a shard. A start deletes it, until [`Folders::finish`] is called.
+    /// Creates the directory for the next generation of a shard. A start deletes it, until [`Directories::finish`] is called.
     pub(super) fn begin(&self, shard: usize) -> io::Result<PathBuf> {
         // The rows of a failed compaction must not appear in the new database.
         self.remove_unused()?;
-        let (next, folder) = (self.path.join(NEXT), self.folder(shard, self.next(shard)));
+        let (next, directory) = (self.path.join(NEXT), self.directory(shard, self.next(shard)));
         fs::create_dir(&next)?;
         File::create(next.join(UNFINISHED))?;
         sync_dir(&next)?;
-        platform::rename(next, &folder)?;
-        Ok(folder)
+        platform::rename(next, &directory)?;
+        Ok(directory)
     }
 
     /// Makes the next generation of a shard the current one. Its files and its name must be synced.
@@ -146,9 +146,9 @@ impl Folders {
     /// # Errors
     /// After an error, it is unknown which generation a start would use.
     pub(super) fn finish(&mut self, shard: usize) -> io::Result<()> {
-        let folder = self.folder(shard, self.next(shard));
-        platform::remove_file(folder.join(UNFINISHED))?;
-        sync_dir(&folder)?;
+        let directory = self.directory(shard, self.next(shard));
+        platform::remove_file(directory.join(UNFINISHED))?;
+        sync_dir(&directory)?;
         self.generations.insert(shard, self.next(shard));
         Ok(())
     }
@@ -177,28 +177,28 @@ impl Folders {
         self.generations.get(&shard).map_or(1, |generation| generation + 1)
     }
 
-    fn folder(&self, shard: usize, generation: u64) -> PathBuf {
+    fn directory(&self, shard: usize, generation: u64) -> PathBuf {
         self.path.join(format!("shard-{shard}.{generation}"))
     }
 }
 
-/// Deletes the folder of a database. A part of an unfinished generation would look complete without its mark, so the
-/// folder first loses its name.
-fn remove_database(folder: &Path) -> io::Result<()> {
-    let next = folder.with_file_name(NEXT);
-    if folder != next && folder.join(UNFINISHED).exists() {
+/// Deletes the directory of a database. A part of an unfinished generation would look complete without its mark, so the
+/// directory first loses its name.
+fn remove_database(directory: &Path) -> io::Result<()> {
+    let next = directory.with_file_name(NEXT);
+    if directory != next && directory.join(UNFINISHED).exists() {
         remove_database(&next)?;
-        platform::rename(folder, &next)?;
-        folder.parent().map_or(Ok(()), sync_dir)?;
+        platform::rename(directory, &next)?;
+        directory.parent().map_or(Ok(()), sync_dir)?;
         return remove_database(&next);
     }
-    match platform::remove_dir_all(folder) {
+    match platform::remove_dir_all(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
 }
 
-/// Returns the shard and the generation in the name of a folder.
+/// Returns the shard and the generation in the name of a directory.
 fn parse_shard(name: &str) -> Option<(usize, u64)> {
     let (shard, generation) = name.strip_prefix("shard-")?.split_once('.')?;
     Some((shard.parse().ok()?, generation.parse().ok()?))
@@ -233,9 +233,9 @@ mod tests {
         names
     }
 
-    fn add_database(folder: &Path) {
-        fs::create_dir_all(folder).unwrap();
-        fs::write(folder.join(ROWS), "rows").unwrap();
+    fn add_database(directory: &Path) {
+        fs::create_dir_all(directory).unwrap();
+        fs::write(directory.join(ROWS), "rows").unwrap();
     }
 
     #[test]
@@ -248,17 +248,21 @@ mod tests {
     fn a_start_uses_the_newest_finished_generation() {
         let dir = tempfile::tempdir().unwrap();
         let reopen = || {
-            let folders = Folders::open(dir.path(), 2).unwrap();
-            folders.remove_unused().unwrap();
-            folders
+            let directories = Directories::open(dir.path(), 2).unwrap();
+            directories.remove_unused().unwrap();
+            directories
         };
         add_database(&reopen().begin(1).unwrap());
-        let mut folders = reopen();
+        let mut directories = reopen();
         assert_eq!(names(dir.path()), ["shard-0.1", "shard-1.1"]);
 
-        add_database(&folders.begin(1).unwrap());
-        assert_eq!(names(&folders.begin(1).unwrap()), [UNFINISHED], "a new attempt begins empty");
-        folders.finish(1).unwrap();
+        add_database(&directories.begin(1).unwrap());
+        assert_eq!(
+            names(&directories.begin(1).unwrap()),
+            [UNFINISHED],
+            "a new attempt begins empty"
+        );
+        directories.finish(1).unwrap();
         fs::write(dir.path().join(LOG_ENDS), "ends").unwrap();
         assert_eq!(reopen().own(1), Some(dir.path().join("shard-1.2")));
         assert_eq!(names(dir.path()), ["log-ends", "shard-0.1", "shard-1.2"]);
@@ -271,11 +275,14 @@ mod tests {
         for (shard, expected) in
             [(1, &["4", "current", "shard-1.1"][..]), (0, &["shard-0.1", "shard-1.1"])]
         {
-            let mut folders = Folders::open(dir.path(), 2).unwrap();
-            assert_eq!((folders.own(shard), folders.shared()), (None, Some(dir.path().join("4"))));
-            folders.begin(shard).unwrap();
-            folders.finish(shard).unwrap();
-            folders.remove_unused().unwrap();
+            let mut directories = Directories::open(dir.path(), 2).unwrap();
+            assert_eq!(
+                (directories.own(shard), directories.shared()),
+                (None, Some(dir.path().join("4")))
+            );
+            directories.begin(shard).unwrap();
+            directories.finish(shard).unwrap();
+            directories.remove_unused().unwrap();
             assert_eq!(names(dir.path()), expected);
         }
     }
@@ -297,12 +304,12 @@ mod tests {
     }
 
     #[test]
-    fn the_file_current_is_repaired_only_if_one_folder_is_possible() {
+    fn the_file_current_is_repaired_only_if_one_directory_is_possible() {
         let dir = tempfile::tempdir().unwrap();
         let current = dir.path().join(CURRENT);
         let open_with = |text: &str| {
             fs::write(&current, text).unwrap();
-            Folders::open(dir.path(), 2).map(|_| fs::read_to_string(&current).unwrap())
+            Directories::open(dir.path(), 2).map(|_| fs::read_to_string(&current).unwrap())
         };
         add_database(&dir.path().join("2"));
         assert_eq!(open_with("two").unwrap(), "2\n");

@@ -8,7 +8,7 @@
 //!
 //! Until then, the orchestration is active. So its parent, its permit, its schedule and its clients wait without a rule of their own.
 //!
-//! A rule can say that its handler undoes only when all nodes know `Feature::Undoing`. So the rows decide here, and not `Plan::has`.
+//! A rule can say that its handler undoes only when all nodes know `Feature::Compensations`. So the rows decide here, and not `Plan::has`.
 
 use durahub_proto::wire::{self, OrchestrationStatus};
 
@@ -16,30 +16,31 @@ use crate::command::Feature;
 use crate::decide::Plan;
 use crate::decide::instances::turn::TurnCommit;
 use crate::state::{
-    CancelRequest, ChunkEvents, DEFAULT_GRACE, HistoryRows, InstanceKey, InstanceRecord, Undoing,
+    CancelRequest, ChunkEvents, DEFAULT_GRACE, HistoryRows, InstanceKey, InstanceRecord,
+    PostponedEnd,
 };
 use crate::{Event, read};
 
 impl Plan<'_> {
     /// Whether a handler that undoes would start, if the orchestration ended now without completing.
-    pub(crate) fn needs_undoing(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    pub(crate) fn needs_compensation(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         let rules = read::end_rules_of(self.view, at.hub).unwrap_or_default();
         record.handler().is_none() && rules.handler_at_end(record).is_some_and(|it| it.undoes)
     }
 
     /// Whether any rule of a task hub has a handler that undoes.
-    pub(crate) fn has_undoing_rule(&self, at: &InstanceKey) -> bool {
-        read::end_rules_of(self.view, at.hub).is_some_and(|it| !it.undoing.is_empty())
+    pub(crate) fn has_compensation_rule(&self, at: &InstanceKey) -> bool {
+        read::end_rules_of(self.view, at.hub).is_some_and(|it| !it.compensation.is_empty())
     }
 
     /// Takes the next step for an orchestration that has had its last turn, and has nothing to wait for now.
-    pub(crate) fn advance_undoing(&mut self, at: InstanceKey, record: InstanceRecord) {
-        let Some(undoing) = record.postponed_end().cloned() else { return };
+    pub(crate) fn advance_compensation(&mut self, at: InstanceKey, record: InstanceRecord) {
+        let Some(postponed) = record.postponed_end().cloned() else { return };
         let turn = TurnCommit::without_events(at, record, self.stamp.now);
-        if self.needs_undoing(&turn.at, &turn.record) {
-            turn.start_undoing(self, &undoing.end);
+        if self.needs_compensation(&turn.at, &turn.record) {
+            turn.start_compensation(self, &postponed.end);
         } else {
-            turn.end_after_undoing(self, undoing);
+            turn.end_after_compensation(self, postponed);
         }
     }
 }
@@ -55,17 +56,17 @@ impl TurnCommit {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
         let is_cancelled = self.record.is_cancelling();
-        let undoing = Undoing { end: end.clone(), event_id, since: self.now, is_cancelled };
+        let postponed = PostponedEnd { end: end.clone(), event_id, since: self.now, is_cancelled };
         if is_cancelled {
-            self.record.postpone_end(undoing);
-            self.start_undoing(plan, &end);
+            self.record.postpone_end(postponed);
+            self.start_compensation(plan, &end);
         } else {
-            self.stop_steps(plan, undoing);
+            self.stop_steps(plan, postponed);
         }
     }
 
-    fn stop_steps(self, plan: &mut Plan<'_>, undoing: Undoing) {
-        let status = undoing.end.orchestration_status();
+    fn stop_steps(self, plan: &mut Plan<'_>, postponed: PostponedEnd) {
+        let status = postponed.end.orchestration_status();
         let TurnCommit { at, mut record, children, results, to_self, .. } = self;
         record.last_turn_ended();
         // The activities of this turn have no rows yet, so they still run (R4.26).
@@ -87,10 +88,10 @@ impl TurnCommit {
             follows_failure: true,
             ..Default::default()
         };
-        plan.afterwards(|plan| plan.await_steps(&at, record, request, Some(undoing)));
+        plan.afterwards(|plan| plan.await_steps(&at, record, request, Some(postponed)));
     }
 
-    fn start_undoing(mut self, plan: &mut Plan<'_>, end: &wire::ExecutionCompletedEvent) {
+    fn start_compensation(mut self, plan: &mut Plan<'_>, end: &wire::ExecutionCompletedEvent) {
         self.close_inbox(plan, end.orchestration_status(), None);
         let TurnCommit { at, mut record, .. } = self;
         record.events_mut().close();
@@ -107,12 +108,12 @@ impl TurnCommit {
     }
 
     /// Writes the last row of the history again, with the end. Reads look for the cause of an end in this row.
-    fn end_after_undoing(mut self, plan: &mut Plan<'_>, undoing: Undoing) {
+    fn end_after_compensation(mut self, plan: &mut Plan<'_>, postponed: PostponedEnd) {
         let record = &mut self.record;
         let row = HistoryRows::of(&self.at, record.generation())
             .row(plan.view, record.history().last_chunk());
         self.appended = row.into_iter().flat_map(ChunkEvents::of).collect();
         record.history_mut().last_row_reopened(&self.appended);
-        self.end(plan, undoing.event_id, undoing.end);
+        self.end(plan, postponed.event_id, postponed.end);
     }
 }

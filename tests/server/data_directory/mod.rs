@@ -1,4 +1,4 @@
-//! Incomplete, damaged and copied data folders, and those of older versions.
+//! Incomplete, damaged and copied data directories, and those of older versions.
 
 mod formats;
 #[cfg(windows)]
@@ -16,10 +16,10 @@ use harness::{TestServer, ports};
 /// The first file of the Raft log.
 const SEGMENT: &str = "log/0000000001.segment";
 
-/// Names and contents of all files below a folder.
-fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+/// Names and contents of all files below a directory.
+fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(contents(&path));
@@ -32,7 +32,7 @@ fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn folder_without_its_database_is_refused_and_not_changed() {
+async fn directory_without_its_database_is_refused_and_not_changed() {
     let mut server = TestServer::start().await;
     server.client().start("kept", "Greet", "").await;
     server.terminate().await;
@@ -68,7 +68,7 @@ async fn folder_without_its_database_is_refused_and_not_changed() {
     assert!(server.client().get("kept").await.is_some());
 }
 
-/// The first start is killed before the database exists. The next start must not treat this folder as one that has
+/// The first start is killed before the database exists. The next start must not treat this directory as one that has
 /// lost its database.
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
@@ -95,7 +95,7 @@ async fn copy_of_a_single_node_starts_only_without_the_original() {
     server.client().start("before", "Greet", "").await;
     server.terminate().await;
     let (data, copy) = (server.data_dir(), server.data_dir().with_file_name("copy"));
-    harness::platform::copy_folder(&data, &copy);
+    harness::platform::copy_directory(&data, &copy);
     server.restart_same_ports().await;
     server.client().start("after", "Greet", "").await;
 
@@ -155,7 +155,7 @@ async fn assert_shortened_file_is_refused(file: &str, input_bytes: usize) {
 async fn unreadable_data_is_reported_once_with_exit_code_78() {
     let mut server = TestServer::start().await;
     server.terminate().await;
-    // A folder in place of a file causes an error of the operating system.
+    // A directory in place of a file causes an error of the operating system.
     let file = server.data_dir().join("sled/log-ends");
     std::fs::remove_file(&file).unwrap();
     std::fs::create_dir(&file).unwrap();

@@ -1,4 +1,4 @@
-//! Table of the encodings for undoings, the receipts of cancels, and unawaited activities.
+//! Table of the encodings for compensations, the receipts of cancels, and unawaited activities.
 
 use super::cancels::set;
 use super::{Entry, record};
@@ -11,17 +11,17 @@ use crate::state::message::{
 };
 use crate::state::{
     Ancestors, CancelRecord, CancelRequest, EarlierChildren, EndRules, HandlerRef, JobSpec,
-    MessageRecord, Receipt, StoredInstance, Unawaited, Undoing,
+    MessageRecord, PostponedEnd, Receipt, StoredInstance, Unawaited,
 };
 
 pub(super) fn records() -> Vec<Entry> {
     let texts = || vec!["a".to_owned()];
     vec![
         record(
-            Undoing { event_id: 2, since: 3, is_cancelled: true, ..Default::default() },
+            PostponedEnd { event_id: 2, since: 3, is_cancelled: true, ..Default::default() },
             &["0a00 1002 1803 2001"],
         ),
-        record(Ancestors { names: texts(), await_undoing: true }, &["0a0161 1001"]),
+        record(Ancestors { names: texts(), await_compensation: true }, &["0a0161 1001"]),
         record(
             Receipt {
                 instance: "a".into(),
@@ -59,12 +59,12 @@ pub(super) fn records() -> Vec<Entry> {
             &["1801 2001"],
         ),
         record(
-            EndRules { undoing: texts(), former_handlers: texts(), ..Default::default() },
+            EndRules { compensation: texts(), former_handlers: texts(), ..Default::default() },
             &["2a0161 320161"],
         ),
         record(
             EndState {
-                undoing_since: Some(5),
+                compensation_since: Some(5),
                 earlier_handlers: texts(),
                 undone_with: "a".into(),
                 has_unawaited_activities: true,
@@ -75,7 +75,7 @@ pub(super) fn records() -> Vec<Entry> {
         ),
         record(
             StoredInstance {
-                undoing: set(),
+                compensation: set(),
                 undone_with: "a".into(),
                 ancestors: set(),
                 has_begun_step: true,

@@ -27,9 +27,9 @@ async fn restart(server: &mut TestServer) {
     server.wait_for_log("the cluster has recorded this start").await;
 }
 
-fn replace_folder(from: &Path, to: &Path) {
+fn replace_directory(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
-    harness::platform::copy_folder(from, to);
+    harness::platform::copy_directory(from, to);
 }
 
 /// The name of a file, without the number in the name of sled's snapshots.
@@ -55,7 +55,7 @@ async fn single_node_recovers_from_the_loss_of_any_small_file() {
     let (data, intact) = (server.data_dir(), server.data_dir().with_file_name("intact"));
     until("a segment is deleted", async || !data.join(super::SEGMENT).exists()).await;
     server.terminate().await;
-    replace_folder(&data, &intact);
+    replace_directory(&data, &intact);
 
     let is_small = |file: &PathBuf| kind(file) != "db" && !kind(file).ends_with(".segment");
     let files: Vec<_> = contents(&data).into_iter().filter(|(file, _)| is_small(file)).collect();
@@ -71,7 +71,7 @@ async fn single_node_recovers_from_the_loss_of_any_small_file() {
         let lost = [("is missing".to_owned(), None), ("is empty".to_owned(), Some(Vec::new()))];
         for (damage, content) in lost.into_iter().chain(flipped) {
             println!("{} {damage}", file.display());
-            replace_folder(&intact, &data);
+            replace_directory(&intact, &data);
             content
                 .map_or_else(|| std::fs::remove_file(file), |it| std::fs::write(file, it))
                 .unwrap();

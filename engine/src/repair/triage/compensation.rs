@@ -8,7 +8,7 @@ const CLOCK_DIFFERENCE: i64 = 60_000_000_000;
 
 /// How far the handler of a member has come.
 #[derive(Clone, Copy)]
-pub(super) enum Undoing<'a> {
+pub(super) enum CompensationState<'a> {
     /// No handler has begun a step.
     Untouched,
     Running,
@@ -26,9 +26,13 @@ pub(super) enum Readiness {
 }
 
 impl Family {
-    pub(super) fn undoing_of(&self, member: &Member, record: &InstanceRecord) -> Undoing<'_> {
-        let Some(handler) = record.handler() else { return Undoing::Untouched };
-        let is_complete = record.has_completed_undoing();
+    pub(super) fn compensation_of(
+        &self,
+        member: &Member,
+        record: &InstanceRecord,
+    ) -> CompensationState<'_> {
+        let Some(handler) = record.handler() else { return CompensationState::Untouched };
+        let is_complete = record.has_completed_compensation();
         let due = member.handler.map(|it| &self.members[it]);
         let has_begun_step = handler.has_begun_step
             || due.and_then(Member::record).is_some_and(|it| it.has_begun_step());
@@ -36,41 +40,45 @@ impl Family {
         let is_untouched =
             !has_begun_step && record.phase() == Phase::Failed && !record.is_stopped_on_purpose();
         match due {
-            _ if handler.is_running() => Undoing::Running,
-            _ if handler.is_waived && is_untouched => Undoing::Unclear(Problem::WaivedBeforeStep),
-            _ if handler.is_waived => Undoing::Unclear(Problem::Waived),
+            _ if handler.is_running() => CompensationState::Running,
+            _ if handler.is_waived && is_untouched => {
+                CompensationState::Unclear(Problem::WaivedBeforeStep)
+            }
+            _ if handler.is_waived => CompensationState::Unclear(Problem::Waived),
             Some(due) => match self.state_of_handler(due) {
-                Undoing::Unclear(Problem::HandlerFailedAgain) if is_untouched => {
-                    Undoing::Unclear(Problem::HandlerFailedBeforeStep)
+                CompensationState::Unclear(Problem::HandlerFailedAgain) if is_untouched => {
+                    CompensationState::Unclear(Problem::HandlerFailedBeforeStep)
                 }
                 state => state,
             },
             // A cancelled orchestration cannot continue, so it counts as undone even if there was nothing to undo.
             None if is_complete && (handler.has_begun_step || record.phase() != Phase::Failed) => {
-                Undoing::Complete
+                CompensationState::Complete
             }
-            None if handler.has_begun_step => Undoing::Unclear(Problem::OtherHandler),
-            None => Undoing::Untouched,
+            None if handler.has_begun_step => CompensationState::Unclear(Problem::OtherHandler),
+            None => CompensationState::Untouched,
         }
     }
 
-    pub(super) fn state_of_handler<'a>(&self, handler: &'a Member) -> Undoing<'a> {
+    pub(super) fn state_of_handler<'a>(&self, handler: &'a Member) -> CompensationState<'a> {
         // A client can have started another orchestration with its id.
         let Some(record) = handler.record().filter(|it| it.is_handler()) else {
-            return Undoing::Unclear(Problem::HandlerLost);
+            return CompensationState::Unclear(Problem::HandlerLost);
         };
         match record.phase() {
             // Its instance has yet to hear of the waiver.
-            _ if record.is_waived() => Undoing::Running,
+            _ if record.is_waived() => CompensationState::Running,
             Phase::Failed if record.late_stop().is_some() => {
-                Undoing::Unclear(Problem::HandlerTerminated)
+                CompensationState::Unclear(Problem::HandlerTerminated)
             }
             Phase::Failed if self.is_repaired(record) => {
-                Undoing::Unclear(Problem::HandlerFailedAgain)
+                CompensationState::Unclear(Problem::HandlerFailedAgain)
             }
-            Phase::Failed => Undoing::Due(handler),
-            Phase::Terminated | Phase::Cancelled => Undoing::Unclear(Problem::HandlerTerminated),
-            _ => Undoing::Running,
+            Phase::Failed => CompensationState::Due(handler),
+            Phase::Terminated | Phase::Cancelled => {
+                CompensationState::Unclear(Problem::HandlerTerminated)
+            }
+            _ => CompensationState::Running,
         }
     }
 
@@ -106,18 +114,19 @@ impl Family {
                 None if known.state() == ChildState::Retried => continue,
                 None => return Err(Problem::UnsafeChild),
             };
-            match (record.phase(), self.undoing_of(child, record)) {
+            match (record.phase(), self.compensation_of(child, record)) {
                 (Phase::Completed, _) => return Err(Problem::CompletedChild),
                 _ if record.is_stopped_on_purpose() => return Err(Problem::UnsafeChild),
                 (Phase::Active, _) => return Err(Problem::RunningChild),
-                (_, Undoing::Unclear(problem)) if problem != Problem::OtherHandler => {
+                (_, CompensationState::Unclear(problem)) if problem != Problem::OtherHandler => {
                     return Err(Problem::UnsafeChild);
                 }
-                (_, Undoing::Due(_)) if self.is_repaired(record) => {
+                (_, CompensationState::Due(_)) if self.is_repaired(record) => {
                     return Err(Problem::UnsafeChild);
                 }
                 (Phase::Cancelling, _) => return Err(Problem::RunningChild),
-                (Phase::Stopping, _) | (_, Undoing::Running | Undoing::Due(_)) => {
+                (Phase::Stopping, _)
+                | (_, CompensationState::Running | CompensationState::Due(_)) => {
                     readiness = Readiness::AfterHandlers
                 }
                 _ => {}

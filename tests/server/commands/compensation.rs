@@ -89,7 +89,7 @@ async fn an_instance_is_being_undone_until_its_handler_is_terminated() {
 }
 
 #[tokio::test]
-async fn the_permit_stays_taken_and_an_undoing_needs_only_those_that_no_ancestor_holds() {
+async fn the_permit_stays_taken_and_a_compensation_needs_only_those_that_no_ancestor_holds() {
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     for limit in ["* --concurrent 3", "Trip --concurrent 1", "Refund --concurrent 1"] {

@@ -67,9 +67,9 @@ fn each_kind_of_end_awaits_the_steps_and_then_any_end_of_the_handler() {
         partition.wait(1000);
         assert_eq!(
             partition.start(replacement()).result,
-            Err(Rejection::Undoing { instance: "a".into() })
+            Err(Rejection::Compensating { instance: "a".into() })
         );
-        assert_eq!(read::oldest_undoings(&partition.rows).len(), 1);
+        assert_eq!(read::oldest_compensations(&partition.rows).len(), 1);
 
         let handler = partition.handler_of("a");
         partition.answer(&handler, end(of_handler));
@@ -77,13 +77,13 @@ fn each_kind_of_end_awaits_the_steps_and_then_any_end_of_the_handler() {
         assert_eq!(ended.status(), if cause == "failed" { Failed } else { Terminated });
         assert_eq!(ended.cancel().is_some(), cause == "cancelled");
         assert_eq!(partition.instance_names(), ["N", "undo", "C"]);
-        assert_eq!(read::oldest_undoings(&partition.rows), []);
+        assert_eq!(read::oldest_compensations(&partition.rows), []);
         partition.check_replay();
     }
 }
 
 #[test]
-fn a_failure_has_the_same_history_with_and_without_an_undoing() {
+fn a_failure_has_the_same_history_with_and_without_a_compensation() {
     let [plain, undone] = [false, true].map(|undoes| {
         let mut partition = with_handler("n", undoes);
         let charge = partition.begin_activity("a", 1);
@@ -118,7 +118,7 @@ fn an_instance_without_a_turn_is_undone_too() {
 }
 
 #[test]
-fn a_parent_gets_the_failure_after_the_undoing_and_no_rewind_continues_this_child() {
+fn a_parent_gets_the_failure_after_the_compensation_and_no_rewind_continues_this_child() {
     let mut partition = with_handler("c", true);
     partition.answer("a", vec![child(1, "c")]);
     partition.answer("c", end(Failed));
@@ -184,7 +184,7 @@ fn no_handler_waits_for_the_lock_of_its_instance_or_of_an_ancestor() {
 }
 
 #[test]
-fn a_parent_awaits_the_undoing_of_its_child_beyond_the_grace_unless_it_is_terminated() {
+fn a_parent_awaits_the_compensation_of_its_child_beyond_the_grace_unless_it_is_terminated() {
     for is_terminated in [false, true] {
         let mut partition = with_handler("*", true);
         partition.change_rules(|rules| rules.on_cancel.clear());
@@ -274,7 +274,7 @@ fn only_a_client_ends_the_wait_for_a_step_and_a_step_of_the_last_turn_then_count
 }
 
 #[test]
-fn an_undoing_reaches_a_failed_descendant_below_an_earlier_cancel() {
+fn a_compensation_reaches_a_failed_descendant_below_an_earlier_cancel() {
     let mut partition = with_handler("n", true);
     partition.answer("a", vec![child(1, "c")]);
     partition.answer("c", vec![child(1, "leaf"), schedule_activity(2)]);
