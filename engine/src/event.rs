@@ -403,6 +403,12 @@ pub struct EventExtension {
     /// For a request that a repair has removed, and that the code has made again: the turn that made it first. Otherwise 0.
     #[prost(uint32, tag = "50005")]
     pub turn: u32,
+    /// For an external event beside open steps: whether its turn has changed the custom status.
+    #[prost(bool, tag = "50006")]
+    pub has_changed_status: bool,
+    /// See [`TimerRecord::may_be_part`].
+    #[prost(bool, tag = "50007")]
+    pub may_be_timer_part: bool,
 }
 
 /// Why a step has got no further attempt, although a rule or a repair would have given it one.
@@ -415,6 +421,8 @@ pub enum EarlyEnd {
     Termination = 2,
     /// In the turn after a repair, the code has done something else than to wait for the step.
     Repair = 3,
+    /// The code has reacted to an external event, which may have won a race against the step.
+    Event = 4,
 }
 
 /// Appends the fields that only the server reads to an encoded event.

@@ -9,6 +9,7 @@
 //! - [`state`] contains the stored records and the tables with their keys.
 //! - [`read`] contains the queries of the engine and of the rest of the program.
 //! - [`repair`] computes the histories of rewinds and resets.
+//! - `rerun` is the gate that decides whether steps may run a second time.
 //! - `report` builds the input of a handler.
 //! - [`repartition`] converts the rows of a backup for another number of partitions.
 //!
@@ -71,6 +72,7 @@ pub mod repair;
 pub mod repartition;
 mod reply;
 pub mod report;
+mod rerun;
 mod runs;
 mod sizes;
 pub mod state;

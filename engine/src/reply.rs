@@ -319,6 +319,14 @@ pub enum Rejection {
         /// Id of the instance.
         instance: String,
     },
+    /// The start would replace an orchestration with relatives in other partitions. Its sender must ask them, and start again.
+    #[error(
+        "orchestration instance already exists: {instance}; a relative may have an unfinished compensation"
+    )]
+    UncheckedFamily {
+        /// Id of the instance.
+        instance: String,
+    },
 }
 
 /// Result of a command. The replica that applied the command sends it to the caller.
@@ -446,6 +454,7 @@ results! {
     142 => Err Rejection::Compensating { instance: instance };
     150 => Err Rejection::RunsOnce { instance: instance };
     160 => Err Rejection::UnfinishedCompensation { instance: instance };
+    161 => Err Rejection::UncheckedFamily { instance: instance };
 }
 
 #[cfg(test)]

@@ -190,6 +190,11 @@ impl Api {
         self.0.metadata.supports(feature)
     }
 
+    /// The command set that the next command will state. A preview needs it, to show what that command does.
+    fn command_set(&self) -> u32 {
+        self.0.metadata.common_command_set()
+    }
+
     /// What `Hello` announces (R10.1).
     pub(crate) fn extensions(&self) -> Extensions {
         let policy = self.0.settings.policy.get();

@@ -20,7 +20,8 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::HubDeleted => ErrorReason::HubNotFound,
         Rejection::AlreadyExists { .. }
         | Rejection::RunsOnce { .. }
-        | Rejection::UnfinishedCompensation { .. } => ErrorReason::InstanceExists,
+        | Rejection::UnfinishedCompensation { .. }
+        | Rejection::UncheckedFamily { .. } => ErrorReason::InstanceExists,
         Rejection::ScheduleExists { .. } => ErrorReason::ScheduleExists,
         Rejection::InvalidReusePolicy => ErrorReason::InvalidRequest,
         Rejection::InboxFull { .. } | Rejection::QueueFull { .. } => ErrorReason::QueueFull,

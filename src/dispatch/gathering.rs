@@ -97,7 +97,7 @@ pub(super) fn steps_of_sequence(actions: &[wire::OrchestratorAction]) -> Vec<i32
 }
 
 fn usual_wait(record: &InstanceRecord) -> i64 {
-    (record.history().bytes() as i64).saturating_mul(WAIT_PER_BYTE).min(LONGEST_PAUSE)
+    (record.history().sent_bytes() as i64).saturating_mul(WAIT_PER_BYTE).min(LONGEST_PAUSE)
 }
 
 /// A turn with an event or a termination must not wait.

@@ -118,7 +118,12 @@ impl SdkHabits {
             stops_at_continue_as_new: true,
             ..known
         };
-        let go = SdkHabits { starts_out_of_order: true, empty_filters_accept_all: true, ..known };
+        let go = SdkHabits {
+            starts_out_of_order: true,
+            empty_filters_accept_all: true,
+            reports_ends: true,
+            ..known
+        };
         match sdk {
             WorkerSdk::Unspecified | WorkerSdk::Other => SdkHabits::default(),
             WorkerSdk::Python => SdkHabits {
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn only_python_and_javascript_are_trusted_to_report_an_end() {
+    fn only_python_javascript_and_go_are_trusted_to_report_an_end() {
         for (user_agent, reports_ends) in [
             ("grpc-python/1.76.0 grpc-c/51.0.0", true),
             ("grpc-node-js/1.14.0", true),
@@ -223,7 +228,7 @@ mod tests {
             ("grpc-dotnet/2.67.0 grpc-node-js/1.14.0", false),
             ("grpc-csharp/2.46.6 grpc-python/1.76.0", false),
             ("grpc-java-netty/1.59.0", false),
-            ("grpc-go/1.60.1", false),
+            ("grpc-go/1.60.1", true),
             ("", false),
         ] {
             assert_eq!(SdkHabits::of_caller(user_agent).reports_ends, reports_ends, "{user_agent}");

@@ -23,6 +23,9 @@ pub(crate) trait VersionGate {
     /// Whether all nodes of the cluster know the feature.
     fn supports(&self, feature: Feature) -> bool;
 
+    /// The newest command set that all nodes know.
+    fn common_command_set(&self) -> u32;
+
     /// Encodes a command with the newest behaviour that all nodes know.
     fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes;
 }
@@ -33,9 +36,13 @@ impl VersionGate for Partition {
         self.all_nodes_know(feature.command_set())
     }
 
-    fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes {
+    fn common_command_set(&self) -> u32 {
         let common = (BASELINE_COMMAND_SET..=COMMAND_SET).rfind(|set| self.all_nodes_know(*set));
-        command.into_bytes_for(common.unwrap_or(BASELINE_COMMAND_SET), limits)
+        common.unwrap_or(BASELINE_COMMAND_SET)
+    }
+
+    fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes {
+        command.into_bytes_for(self.common_command_set(), limits)
     }
 }
 

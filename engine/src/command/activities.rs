@@ -25,6 +25,9 @@ pub struct CompleteActivity {
     /// nodes know this field.
     #[prost(int64, optional, tag = "6")]
     pub retry_for: Option<i64>,
+    /// Id of the action that has scheduled the activity. With it, an orchestration that has stopped meanwhile keeps the result.
+    #[prost(int32, optional, tag = "7")]
+    pub task_id: Option<i32>,
 }
 
 /// Records how often an activity was sent to a worker that returned no result. Changes nothing once the activity has a

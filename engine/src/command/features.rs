@@ -120,4 +120,19 @@ features! {
     UniqueRuns = 15;
     /// The waiting runs that a pause drops leave a gap.
     GapsOfPauses = 15;
+    /// No retry of a parent and no rewind continues a stopped run. A reset to the end takes back all that a termination has done.
+    FinalStops = 15;
+    /// A repaired parent waits for a compensation again. Also [`RepairWay::AwaitStartOver`](super::RepairWay::AwaitStartOver), and
+    /// the fields `Start::checks_family` and `RepairPlan::is_requested`.
+    CompensationsFirst = 15;
+    /// Unseen events go with a parent's retry, and a completed orchestration keeps late ones. Also the field
+    /// `CompleteActivity::task_id`.
+    LateArrivals = 15;
+    /// An event can win a race against a step, and a completion drops the activities that a timer has overtaken. The retention does
+    /// not wait for unawaited activities.
+    LostSteps = 15;
+    /// A record counts the inputs that no turn carries. Also the field `CompleteTurn::message_bytes`.
+    SentSizes = 15;
+    /// An operator can drop an event that is in the history.
+    DroppedEvents = 15;
 }

@@ -319,6 +319,9 @@ pub struct Start {
     /// Whether gRPC has sent the call before. That attempt may have created the instance, so a new one is not replaced.
     #[prost(bool, tag = "5")]
     pub is_retry: bool,
+    /// Whether the sender wants the rejection `UncheckedFamily`, if a relative of the replaced instance may need a compensation.
+    #[prost(bool, tag = "6")]
+    pub checks_family: bool,
 }
 
 /// Commits an orchestrator turn, unless the history or the inbox has changed since the worker received the turn.
@@ -366,6 +369,10 @@ pub struct CompleteTurn {
     /// If the turn continues as new: the number of histories to keep. If it is unset, only those stay that are kept already.
     #[prost(message, optional, tag = "20")]
     pub kept_generations: Option<u32>,
+    /// If the turn begins a timer, and its worker cannot request a history separately: the largest turn that this worker accepts,
+    /// in bytes. Otherwise 0.
+    #[prost(uint64, tag = "21")]
+    pub message_bytes: u64,
 }
 
 /// Fails an instance because its turn cannot be sent to a worker (R1.27).

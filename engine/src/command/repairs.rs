@@ -67,6 +67,9 @@ pub struct RepairPlan {
     /// Number of the job that makes the repair, or 0.
     #[prost(uint32, tag = "5")]
     pub job: u32,
+    /// Whether the operator has asked that a handler starts over, even if that repeats a completed step.
+    #[prost(bool, tag = "6")]
+    pub is_requested: bool,
 }
 
 /// A child in the plan of its parent.
@@ -92,6 +95,8 @@ pub enum RepairWay {
     StartOver = 2,
     /// It runs, and waits for its failed children again.
     TakeBack = 3,
+    /// It runs, and waits for the compensations of these children. Each then follows its plan, instead of giving its failure.
+    AwaitStartOver = 4,
 }
 
 /// The options of a rewind or a reset. They also apply to the descendants that the repair rewinds.
@@ -162,7 +167,7 @@ impl Revision {
     }
 }
 
-/// Changes one open activity or timer, the next attempt of an activity that waits for its retry, or a queued event.
+/// Changes one open activity or timer, the next attempt of an activity that waits for its retry, or an external event.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ControlStep {
     /// Number of the task hub.
@@ -206,7 +211,7 @@ pub enum StepControl {
     Fail = 2,
     /// Fires a timer.
     Fire = 3,
-    /// Deletes an external event that no turn has stored.
+    /// Deletes a queued external event, or hides one in the history from the workers.
     Drop = 4,
 }
 

@@ -9,7 +9,7 @@ use prost::Message as _;
 use super::endings::{descendants, handlers, receipts, terminate, waiting_parent, waivers};
 use super::entities::{entity_calls, entity_queue};
 use super::instances::{children, raise_event, start};
-use super::repairs::{family, repair, repaired_handlers};
+use super::repairs::{family, repair, repaired_handlers, take_back};
 use super::{Plan, legacy, schedules};
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
@@ -125,6 +125,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
             waivers::receive_replacement(plan, &at, &handled)
         }
         Some(MessageBody::ChildContinues(link)) => waiting_parent::reopen_child(plan, &at, link),
+        Some(MessageBody::TakeBack(message)) => take_back::receive_take_back(plan, &at, message),
         None => {}
     }
 }

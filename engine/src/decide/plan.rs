@@ -94,7 +94,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Whether the command has a behaviour that the last release lacks. For older features, see [`Plan::predates`].
-    pub(super) fn has(&self, feature: Feature) -> bool {
+    pub(crate) fn has(&self, feature: Feature) -> bool {
         self.command_set >= feature.command_set()
     }
 
@@ -122,6 +122,11 @@ impl<'a> Plan<'a> {
     pub(crate) fn existing(&self, at: &InstanceKey) -> Result<InstanceRecord, Rejection> {
         let not_found = || Rejection::NotFound { instance: at.instance.clone() };
         read::head(self.view, at).ok_or_else(not_found)
+    }
+
+    /// Whether the command changes anything so far.
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
     }
 
     pub(crate) fn push(&mut self, event: Event) {

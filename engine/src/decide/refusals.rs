@@ -4,20 +4,13 @@ use super::Plan;
 use crate::command::Feature;
 use crate::read;
 use crate::reply::Rejection;
-use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
+use crate::rerun::Gate;
+use crate::state::{InstanceKey, InstanceRecord, Phase};
 
 impl Plan<'_> {
-    /// See [`InstanceRecord::obstacle`].
-    pub(crate) fn obstacle(
-        &self,
-        at: &InstanceKey,
-        record: &InstanceRecord,
-        rerun: Rerun,
-    ) -> Option<SkipReason> {
-        let rules = read::end_rules_of(self.view, at.hub)?;
-        // A rule `once` exists only when all nodes know this table, even if a later command states a lower command set.
-        let knows_table = !self.predates(Feature::Waivers) || !rules.once.is_empty();
-        record.obstacle_in_set(self.command_set, rerun, &rules).filter(|_| knows_table)
+    /// Returns the gate that decides whether the steps of an orchestration may run a second time.
+    pub(crate) fn gate<'g>(&'g self, at: &'g InstanceKey) -> Gate<'g> {
+        Gate::of_command(self.view, at, self.command_set)
     }
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one. False before [`Feature::Waivers`].

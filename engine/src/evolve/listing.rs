@@ -34,7 +34,7 @@ pub(super) fn write_record(
     changes.extend(index_rows(at, record).map(|key| (key, Some(Bytes::new()))));
     let mut record = record.clone();
     record.mark_indexed();
-    INSTANCES.put(changes, at, &record);
+    changes.insert(INSTANCES.key(at), Some(record.into_row()));
 }
 
 /// Updates the search index for an orchestration whose record `new` replaces `old`. Writes only the rows that differ. If the

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::{TurnBudget, TurnEvents, excerpt, hash_event, head, inbox, turn};
-use crate::repair::{History, StepKind, StepRef};
+use crate::repair::{History, Step, StepKind, StepRef};
 use crate::state::tables::HELD_INSTANCES;
-use crate::state::{HubId, InstanceKey, Position};
+use crate::state::{HubId, InstanceKey, InstanceRecord, Phase, Position};
 use crate::view::{View, continue_if};
 
 /// A query counts this many held orchestrations of a task hub, in this many groups.
@@ -138,6 +138,9 @@ pub struct FindQueuedEvents {
     /// The number of the step, or the name of the event.
     #[prost(message, required, tag = "2")]
     pub wanted: StepRef,
+    /// Whether the events in the history count too, because all nodes can drop them.
+    #[prost(bool, tag = "3")]
+    pub includes_stored: bool,
 }
 
 /// Response to [`FindQueuedEvents`].
@@ -148,7 +151,7 @@ pub struct QueuedEventsAnswer {
     pub events: Vec<QueuedEvent>,
 }
 
-/// An external event that no turn has stored.
+/// An external event that an operator may want to drop.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct QueuedEvent {
     /// Number of its step.
@@ -160,30 +163,62 @@ pub struct QueuedEvent {
     /// Whether it waits in the backlog, from which it cannot be dropped.
     #[prost(bool, tag = "3")]
     pub is_in_backlog: bool,
+    /// Whether it is in the history of a held or failed orchestration.
+    #[prost(bool, tag = "4")]
+    pub is_stored: bool,
+    /// Whether the code has answered this stored event with a step, so that it cannot be dropped.
+    #[prost(bool, tag = "5")]
+    pub is_answered: bool,
 }
 
 impl FindQueuedEvents {
     pub(super) fn answer(&self, view: &dyn View) -> QueuedEventsAnswer {
-        let Some(record) = head(view, &self.at).filter(|it| !it.is_terminal()) else {
-            return QueuedEventsAnswer::default();
-        };
+        let Some(record) = head(view, &self.at) else { return QueuedEventsAnswer::default() };
         let history = History::read(view, &self.at, &record);
-        let inbox = inbox(view, &self.at, None);
-        let queued = (0..).zip(&history.steps).filter(|(number, step)| {
-            let is_wanted = match self.wanted.number {
+        let is_wanted = |(number, step): &(u32, &Step)| {
+            let is_meant = match self.wanted.number {
                 Some(wanted) => wanted == *number,
                 // The SDKs ignore the case of event names.
                 None => history.name(step).to_lowercase() == self.wanted.name.to_lowercase(),
             };
-            is_wanted && step.kind == StepKind::EventReceived && step.first >= history.stored
-        });
-        let events = queued.take(2).map(|(number, step)| {
+            is_meant && step.kind == StepKind::EventReceived
+        };
+        let wanted = || (0..).zip(&history.steps).filter(is_wanted);
+        let inbox = inbox(view, &self.at, None);
+        let queued =
+            wanted().filter(|(_, step)| step.first >= history.stored && !record.is_terminal());
+        let queued = queued.map(|(number, step)| {
             let row = inbox.get(step.first - history.stored);
             let hash = row.map_or(0, |(position, event)| hash_queued_event(*position, event));
-            QueuedEvent { number, hash, is_in_backlog: row.is_none() }
+            QueuedEvent { number, hash, is_in_backlog: row.is_none(), ..Default::default() }
         });
-        QueuedEventsAnswer { events: events.collect() }
+        let stored = wanted().filter(|_| self.includes_stored).filter_map(|(number, step)| {
+            let (hash, is_answered) =
+                (stored_event_hash(&history, &record, step)?, history.has_answered(step));
+            Some(QueuedEvent { number, hash, is_stored: true, is_answered, is_in_backlog: false })
+        });
+        let mut events: Vec<_> = queued.take(2).collect();
+        if events.is_empty() {
+            // An answered event counts only without another match, so that the refusal can name it.
+            let (mut answered, open): (Vec<_>, Vec<_>) = stored.partition(|it| it.is_answered);
+            events = if open.is_empty() { Vec::from_iter(answered.pop()) } else { open };
+            events.truncate(2);
+        }
+        QueuedEventsAnswer { events }
     }
+}
+
+/// Identifies an external event in the history of a held or failed orchestration. `None` for any other step, and after a drop.
+pub(crate) fn stored_event_hash(
+    history: &History,
+    record: &InstanceRecord,
+    step: &Step,
+) -> Option<u64> {
+    let is_stored = step.kind == StepKind::EventReceived && step.first < history.stored;
+    let is_stuck = record.is_held() || record.phase() == Phase::Failed;
+    let position = Position { sequence: step.first as u64, sub: u32::MAX };
+    (is_stored && is_stuck && !history.is_dropped(step))
+        .then(|| hash_queued_event(position, &history.encoded[step.first]))
 }
 
 /// Identifies an event in an inbox. One turn of a sender can send several equal events, so their positions count too.

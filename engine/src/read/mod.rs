@@ -59,11 +59,11 @@ pub use entity_locks::{EntityLock, LockParty};
 pub use history::first_events_in;
 pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, events_in};
-pub(crate) use holds::hash_queued_event;
 pub use holds::{
     FindQueuedEvents, GetHeldTurn, GetHolds, HeldTurnAnswer, HoldGroup, HoldsAnswer, QueuedEvent,
     QueuedEventsAnswer, held_instances,
 };
+pub(crate) use holds::{hash_queued_event, stored_event_hash};
 pub(crate) use hubs::hub_closed;
 pub use hubs::{deleted_hubs, frozen_hubs, has_instances, hub, hub_frozen, hubs};
 pub use idle_entities::{Idleness, entities_changed_before, idleness};

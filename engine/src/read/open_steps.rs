@@ -365,6 +365,7 @@ mod tests {
                 run_micros: None,
                 time: None,
                 retry_for: None,
+                task_id: None,
             };
             partition.propose(Command::CompleteActivity(failed));
             scheduled = run_turn(&mut partition, vec![schedule_activity(attempt + 1)]);

@@ -18,7 +18,7 @@ pub struct ExpectedEvent {
     pub time: i64,
     /// The class of the turn.
     pub class: WorkClass,
-    /// Stored size of the history before the turn.
+    /// Size of the history that the turn carries.
     pub history_bytes: u64,
     pub(super) event: Bytes,
     generation: u64,
@@ -45,7 +45,7 @@ impl ExpectedEvent {
             event: command.event(task.task_id, task.attempts(), time),
             generation: record.generation(),
             history_events: record.history().events(),
-            history_bytes: record.history().bytes(),
+            history_bytes: record.history().sent_bytes(),
             class: WorkClass::of_turn(&record),
         })
     }

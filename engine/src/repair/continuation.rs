@@ -13,11 +13,12 @@ use super::failures::{is_nondeterminism, names_failed_step, quotes_words};
 use super::last_steps::LastSteps;
 use super::rewind::check_allowed;
 use super::{
-    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls,
-    timer_shift,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, TimerShift,
+    knows_open_calls,
 };
-use crate::command::RepairOptions;
+use crate::command::{Feature, RepairOptions};
 use crate::decide::instances::backlog;
+use crate::rerun::Gate;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
 /// What the turn after the repair must know.
@@ -37,9 +38,12 @@ pub(crate) struct ExpectedTurn {
     pub(crate) is_after_bug: bool,
     pub(crate) needs_reported_end: bool,
     pub(crate) is_overtaken: bool,
+    pub(crate) timeouts: Vec<usize>,
+    pub(crate) backoffs: Vec<usize>,
 }
 
 pub(super) fn rewrite(
+    gate: Gate<'_>,
     history: &History,
     record: &InstanceRecord,
     options: &RepairOptions,
@@ -51,7 +55,8 @@ pub(super) fn rewrite(
     let mut continuation = Continuation {
         history,
         record,
-        overdue_until: now.saturating_sub(timer_shift(record, Some(options), now)),
+        overdue_until: now.saturating_sub(TimerShift::of(gate, record, Some(options), now).time),
+        sent_bytes: sent_bytes(gate, history, record),
         has_step_error: has_step_error(history, &last),
         last,
         rewrite: Rewrite {
@@ -64,6 +69,14 @@ pub(super) fn rewrite(
     continuation.continue_open_steps()?;
     continuation.check(is_planned)?;
     Ok(continuation.finish())
+}
+
+/// The record has not counted the inputs from before an upgrade, so this reads them.
+fn sent_bytes(gate: Gate<'_>, history: &History, record: &InstanceRecord) -> u64 {
+    let inputs = (0..history.stored).filter_map(|index| history.omitted_input(index));
+    let omitted =
+        if gate.has(Feature::SentSizes) { inputs.map(|it| it.len() as u64).sum() } else { 0 };
+    record.history().bytes().saturating_sub(omitted)
 }
 
 fn check_state(
@@ -104,6 +117,8 @@ struct Continuation<'a> {
     has_step_error: bool,
     /// An open timer with a due time up to this one fires at once.
     overdue_until: i64,
+    /// Size of the history in a turn.
+    sent_bytes: u64,
     rewrite: Rewrite,
     turn: ExpectedTurn,
 }
@@ -210,7 +225,7 @@ impl Continuation<'_> {
         let unread =
             unread.filter(|it| it.kind == StepKind::EventReceived && it.first >= history.stored);
         let unread_bytes = unread.map(|it| history.encoded[it.first].len() as u64).sum();
-        if !backlog::can_arrive_at_once(self.record.history().bytes(), unread_bytes) {
+        if !backlog::can_arrive_at_once(self.sent_bytes, unread_bytes) {
             return Err((SkipReason::TooManyEvents, Vec::new()));
         }
         self.turn.needs_all_events = true;
@@ -222,6 +237,12 @@ impl Continuation<'_> {
         if !timeouts.is_empty() {
             return Err((SkipReason::TimedOut, timeouts));
         }
+        let winners = last.winning_events();
+        if !winners.is_empty() {
+            return Err((SkipReason::Overtaken, winners));
+        }
+        let is_timer = |(_, step): &(usize, &Step)| step.kind == StepKind::Timer;
+        self.turn.timeouts = last_steps().filter(is_timer).map(|(number, _)| number).collect();
         if last.may_be_mixed() {
             return Err((SkipReason::MixedSteps, last.steps.iter().copied().collect()));
         }
@@ -279,6 +300,15 @@ impl Continuation<'_> {
             inputs.filter(|it| *it >= rewrite.end && !rewrite.removed.contains(it)).collect();
         inbox.sort_unstable();
         rewrite.inbox = inbox;
+        let can_fire = |timer: &Step| {
+            rewrite.keeps(timer.first) && timer.last.is_none_or(|it| it >= rewrite.end)
+        };
+        self.turn.backoffs = self
+            .last
+            .policy_timers
+            .into_iter()
+            .filter(|it| can_fire(&history.steps[*it]))
+            .collect();
         rewrite.mode = Mode::Continuation(self.turn);
         rewrite
     }

@@ -96,6 +96,12 @@ impl Preview {
 
     /// Adds the answer for a child.
     pub fn add(&mut self, check: ChildCheck, answer: RepairAnswer) {
+        if check.query.need() == ChildNeed::ContinuationIfSafe
+            && (answer.refusal.is_some() || answer.keeps_failure)
+        {
+            // No code waits for this child, so it just stays as it is.
+            return;
+        }
         let kept_failures = Vec::from_iter(answer.keeps_failure.then(|| check.step.clone()));
         self.hazards.include(Hazards { kept_failures, ..Default::default() });
         self.steps.extend(answer.starts_again.then_some(check.step));

@@ -49,6 +49,9 @@ pub struct Hazards {
     /// Number of the dropped activities of earlier generations. A reset to the end does not run them.
     #[prost(uint64, tag = "14")]
     pub dropped_activities: u64,
+    /// The failed orchestrations whose stored termination a reset to the end removes.
+    #[prost(string, repeated, tag = "15")]
+    pub released: Vec<String>,
 }
 
 impl Hazards {
@@ -79,6 +82,7 @@ impl Hazards {
             handlers: last_handler.into_iter().chain(record.earlier_handlers()).cloned().collect(),
             has_deadline: false,
             continued_children: Vec::new(),
+            released: Vec::new(),
             may_leave_descendants: false,
             dropped_activities: (record.unawaited().filter(|_| rewrite.mode.is_to_end()))
                 .map_or(0, |it| it.dropped_count.saturating_sub(it.dropped.len() as u64)),
@@ -120,6 +124,7 @@ impl Hazards {
         }
         self.has_deadline |= other.has_deadline;
         self.continued_children.extend(other.continued_children);
+        self.released.extend(other.released);
         self.may_leave_descendants |= other.may_leave_descendants;
         self.dropped_activities += other.dropped_activities;
         for (own, other) in [

@@ -30,7 +30,7 @@ pub(super) struct LastSteps<'a> {
     /// The retries that were in their backoff when a sibling failed the orchestration.
     pub(super) pending: PendingRetries,
     /// All timers of retry policies.
-    policy_timers: BTreeSet<usize>,
+    pub(super) policy_timers: BTreeSet<usize>,
 }
 
 impl<'a> LastSteps<'a> {
@@ -78,7 +78,7 @@ impl<'a> LastSteps<'a> {
     ) -> Vec<usize> {
         let is_since = |event: usize| self.history.turns[event] >= first_turn;
         let has_arrived = |(number, step): &(usize, &Step)| match step.kind {
-            StepKind::EventReceived => is_since(step.first),
+            StepKind::EventReceived => is_since(step.first) && !self.history.is_dropped(step),
             StepKind::Timer if self.policy_timers.contains(number) => false,
             StepKind::Timer => step.last.map_or_else(|| is_overdue(step), is_since),
             _ => false,
@@ -90,6 +90,19 @@ impl<'a> LastSteps<'a> {
             .filter(has_arrived)
             .map(|(number, _)| number)
             .collect()
+    }
+
+    /// Returns the events that the code has answered with a new custom status, while one of the last steps was open.
+    pub(super) fn winning_events(&self) -> Vec<usize> {
+        let history = self.history;
+        let steps =
+            self.steps.iter().map(|it| &history.steps[*it]).filter(|it| it.kind != StepKind::Timer);
+        let open_until = steps.map(|it| it.last.unwrap_or(usize::MAX)).max().unwrap_or(0);
+        let mut events = self.arrivals(self.turn + 1, &|_| false);
+        events.retain(|it| {
+            history.steps[*it].first < open_until && history.has_changed_status(&history.steps[*it])
+        });
+        events
     }
 
     /// Whether the last steps can be a loser and its compensation.

@@ -27,9 +27,10 @@ mod triage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::RepairOptions;
+use crate::command::{Feature, RepairOptions};
 use crate::decide::legacy::take_back;
-use crate::state::{InstanceRecord, Request, Rerun, SkipReason};
+use crate::rerun::{Clearance, Gate, Rerun};
+use crate::state::{ChildRecord, HandlerRef, InstanceRecord, RepairTurn, Request, SkipReason};
 
 pub(crate) use continuation::ExpectedTurn;
 pub use failures::comes_from_step;
@@ -42,10 +43,11 @@ pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
 pub use preview::UndoneBy;
 pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
+pub(crate) use renewal::TimerShift;
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
-pub(crate) use to_end::TERMINATED;
+pub(crate) use to_end::{TERMINATED, needs_of_failed_parent};
 pub use triage::{
     ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,
     MemberDecision, Problem, Treatment,
@@ -99,6 +101,10 @@ pub enum ChildNeed {
     Ended = 2,
     /// Like `AnyResult`, but a terminated child continues where it has stopped.
     Continuation = 3,
+    /// No result. The child forgets a termination that has reached it from an ancestor after its failure.
+    NoStop = 4,
+    /// Like `NoStop`, and a terminated child continues if it can. Its parent has failed before it had a result.
+    ContinuationIfSafe = 5,
 }
 
 /// The way in which a repair lets an orchestration continue. Steps are indices in [`History::steps`].
@@ -123,6 +129,16 @@ impl Mode {
         match self {
             Mode::Reset { step } | Mode::ResetToEnd { step } => Some(*step),
             Mode::Rewind | Mode::RewindOfChildren | Mode::Continuation(_) => None,
+        }
+    }
+
+    /// The row in the table of the gate.
+    pub(crate) fn rerun(&self) -> Rerun {
+        match self {
+            Mode::Rewind | Mode::RewindOfChildren => Rerun::Rewind,
+            Mode::Reset { .. } => Rerun::Reset,
+            Mode::ResetToEnd { .. } => Rerun::ResetToEnd,
+            Mode::Continuation(_) => Rerun::Repair,
         }
     }
 
@@ -160,6 +176,10 @@ pub(crate) struct Rewrite {
     pub(crate) unused_ids: Vec<i32>,
     /// The timers that get new time, each with this time in nanoseconds.
     pub(crate) renewed_timers: BTreeMap<usize, i64>,
+    /// For a reset to the end: the children that have given their failures.
+    pub(crate) failed_children: Vec<(usize, ChildNeed)>,
+    /// For a reset: what an earlier repair expects of the next turn, because no turn has given its verdict.
+    pub(crate) due_turn: Option<RepairTurn>,
 }
 
 /// Why a repair is not safe, and the steps that are the cause.
@@ -168,24 +188,25 @@ pub(crate) type Refusal = (SkipReason, Vec<usize>);
 impl Rewrite {
     /// Computes a reset to `step`, or without `step` a rewind.
     pub(crate) fn of(
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
         step: Option<&StepRef>,
         options: Option<&RepairOptions>,
-    ) -> Result<Rewrite, Refusal> {
+    ) -> Result<(Rewrite, Clearance), Refusal> {
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
         let default = (record.kept().count() > 0).then(RepairOptions::default);
         let options = options.or(default.as_ref());
         match step {
             Some(_) if options.is_some_and(|it| it.to_end) => {
-                Rewrite::checked(history, record, Request::Reset, || {
-                    to_end::rewrite(history, record, options)
+                Rewrite::checked(gate, history, record, Rerun::ResetToEnd, || {
+                    to_end::rewrite(gate, history, record, options)
                 })
             }
-            Some(step) => Rewrite::checked(history, record, Request::Reset, || {
+            Some(step) => Rewrite::checked(gate, history, record, Rerun::Reset, || {
                 reset::reset(history, record, step, options)
             }),
-            None => Rewrite::checked(history, record, Request::Rewind, || {
+            None => Rewrite::checked(gate, history, record, Rerun::Rewind, || {
                 rewind::rewind(history, record, options)
             }),
         }
@@ -194,54 +215,87 @@ impl Rewrite {
     /// Computes how a member of a family continues, or takes back the failures of children while it runs. `is_planned` gets the
     /// number of a child's record, and says whether that child goes on.
     pub(crate) fn of_parent(
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
         options: &RepairOptions,
         now: i64,
         is_planned: &dyn Fn(u64) -> bool,
-    ) -> Result<Rewrite, Refusal> {
-        Rewrite::checked(history, record, Request::Rewind, || match () {
+    ) -> Result<(Rewrite, Clearance), Refusal> {
+        Rewrite::checked(gate, history, record, Rerun::Repair, || match () {
             () if options.has_repair_turn => {
-                continuation::rewrite(history, record, options, now, is_planned)
+                continuation::rewrite(gate, history, record, options, now, is_planned)
             }
             () if record.is_terminal() => take_back::after_failure(history, record, options),
             () => take_back::while_running(history, record, is_planned),
         })
     }
 
-    /// Adds the rules that all repairs share.
+    /// Asks the gate, and adds the rules that all repairs share.
     fn checked(
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
-        request: Request,
+        rerun: Rerun,
         compute: impl FnOnce() -> Result<Rewrite, Refusal>,
-    ) -> Result<Rewrite, Refusal> {
-        if record.is_cancelling() && !record.accepts(request) {
-            return Err((SkipReason::Cancelling, Vec::new()));
-        }
-        if request == Request::Rewind && record.accepts(request) {
-            if !record.undone_with().is_empty() {
-                return Err((SkipReason::UndoneAncestor, Vec::new()));
+    ) -> Result<(Rewrite, Clearance), Refusal> {
+        use SkipReason::{DueCompensation, RunningHandler, Waived};
+        let refusal = |reason| (reason, Vec::new());
+        match rerun {
+            _ if record.is_cancelling() => return Err(refusal(SkipReason::Cancelling)),
+            Rerun::ResetToEnd => to_end::check_phase(record).map_err(refusal)?,
+            Rerun::Rewind if !record.accepts(Request::Rewind) => {
+                return Err(refusal(SkipReason::WrongStatus));
             }
-            if record.is_undone() {
-                return Err((SkipReason::Undone, Vec::new()));
+            _ => {}
+        }
+        let (mut rewrite, clearance) = match gate.pass(record, rerun) {
+            Ok(clearance) => (compute()?, clearance),
+            // A refusal by the history comes first, so that nobody terminates or waives a handler in vain.
+            Err(reason @ (RunningHandler | DueCompensation | Waived)) => {
+                return Err(compute().err().unwrap_or_else(|| refusal(reason)));
             }
+            Err(reason) => return Err(refusal(reason)),
+        };
+        rewrite.remove_hidden_events(history);
+        if gate.has(Feature::CompensationsFirst) {
+            rewrite.await_compensations(history);
         }
-        let mut rewrite = compute()?;
-        // This refusal comes last, so that nobody terminates a handler for a repair that is refused anyway.
-        if record.has_running_handler() {
-            return Err((SkipReason::RunningHandler, Vec::new()));
+        if let Some(target) = rewrite.mode.reset_step().filter(|_| gate.has(Feature::LostSteps))
+            && !history.steps[target..].iter().any(|step| step.kind.is_request())
+        {
+            rewrite.due_turn = record.due_repair_turn().cloned();
         }
-        // These events would stop the replay: a termination, and a suspension without its end.
-        for step in history.steps.iter().filter(|step| step.first < rewrite.end) {
-            let has_ended = step.last.is_some_and(|last| last < rewrite.end);
+        Ok((rewrite, clearance))
+    }
+
+    /// Removes what would stop the replay: a termination, a suspension without its end, and the events that an operator has dropped.
+    fn remove_hidden_events(&mut self, history: &History) {
+        for step in history.steps.iter().filter(|step| step.first < self.end) {
+            let has_ended = step.last.is_some_and(|last| last < self.end);
             if step.kind == StepKind::Termination
                 || (step.kind == StepKind::Suspension && !has_ended)
             {
-                rewrite.removed.insert(step.first);
+                self.removed.insert(step.first);
             }
         }
-        Ok(rewrite)
+        self.removed.extend(&history.dropped);
+        self.inbox.retain(|event| !history.dropped.contains(event));
+        self.effects.retain(|(step, _)| !history.is_dropped(&history.steps[*step]));
+    }
+
+    /// Keeps the failure of a child from the code, if the compensation of that child is unfinished (invariant S28).
+    ///
+    /// A parent that was cancelled has got such a failure at once. Now it asks the child again, and waits.
+    fn await_compensations(&mut self, history: &History) {
+        for (number, step) in history.steps.iter().enumerate() {
+            let handler = step.child.as_ref().and_then(|(_, child)| child.handler());
+            let failure = step.last.filter(|_| handler.is_some_and(HandlerRef::is_due));
+            if let Some(index) = failure.and_then(|it| self.inbox.binary_search(&it).ok()) {
+                self.inbox.remove(index);
+                self.children.push((number, ChildNeed::AnyResult));
+            }
+        }
     }
 
     /// Describes a forgotten child. If its parent starts it again, all its steps run again.
@@ -256,9 +310,15 @@ impl Rewrite {
         rewrite
     }
 
-    /// The row in the table of obstacles. A reset to the end repeats no completed step, so it counts as a rewind.
-    pub(crate) fn rerun(&self) -> Rerun {
-        if matches!(self.mode, Mode::Reset { .. }) { Rerun::Reset } else { Rerun::Rewind }
+    /// Returns what the repaired parent needs from a child. The rewind of a child whose message is still deferred counts too,
+    /// unless it needs the verdict of a turn.
+    pub(crate) fn need_of(&self, child: &ChildRecord, need: ChildNeed) -> ChildNeed {
+        match &child.deferred {
+            Some(message) if need == ChildNeed::AnyResult && self.due_turn.is_none() => {
+                message.need()
+            }
+            _ => need,
+        }
     }
 
     pub(crate) fn steps_with(&self, effect: StepEffect) -> BTreeSet<usize> {
@@ -291,16 +351,4 @@ impl Rewrite {
 /// Whether each entity call without a result will still get one. Otherwise the end may have dropped the result.
 fn knows_open_calls(record: &InstanceRecord, options: Option<&RepairOptions>) -> bool {
     options.is_some() && (!record.is_terminal() || record.kept().keeps_results())
-}
-
-/// Returns the time by which a repair moves the open timers, in nanoseconds.
-pub(crate) fn timer_shift(
-    record: &InstanceRecord,
-    options: Option<&RepairOptions>,
-    now: i64,
-) -> i64 {
-    if !options.is_some_and(|it| it.shifts_timers) {
-        return 0;
-    }
-    record.completed().map_or(0, |ended| now.saturating_sub(ended).max(0))
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{History, Rewrite, StepEffect, StepKind};
-use crate::command::RepairOptions;
+use crate::command::{BASELINE_COMMAND_SET, RepairOptions};
 use crate::read;
+use crate::rerun::Gate;
 use crate::state::InstanceKey;
 use crate::view::View;
 
@@ -36,7 +37,10 @@ impl GetNextAttempts {
         let mut steps: Vec<_> = waiting.keys().copied().collect();
         if record.is_terminal() {
             let options = RepairOptions { repeats_failed: true, ..Default::default() };
-            let rewind = Rewrite::of(&history, &record, None, Some(&options)).unwrap_or_default();
+            // A stopped orchestration has these steps too, so that its refusal names the stop.
+            let gate = Gate::of_query(view, &self.at, BASELINE_COMMAND_SET);
+            let rewind = Rewrite::of(gate, &history, &record, None, Some(&options));
+            let rewind = rewind.map(|(rewrite, _)| rewrite).unwrap_or_default();
             let repeated = rewind.effects.into_iter().filter(|(_, it)| *it == StepEffect::Repeats);
             steps = repeated.map(|(number, _)| number).collect();
         }

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use durahub_proto::wire::OrchestrationStatus;
-
 use super::hazards::{Hazards, compensation};
 use super::renewal::is_created_with_old_clock;
 use super::rewind::check_wrapped_cause;
-use super::{ChildNeed, History, Rewrite, StepEffect, StepKind, timer_shift};
-use crate::command::{RepairOptions, Revision};
+use super::{
+    ChildNeed, History, Rewrite, Step, StepEffect, StepKind, TimerShift, needs_of_failed_parent,
+};
+use crate::command::{Feature, RepairOptions, Revision};
 use crate::event::time_of;
 use crate::read::{self, EarlierGenerations, excerpt};
+use crate::rerun::{Gate, Rerun};
 use crate::state::message::ParentRef;
-use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun, SkipReason};
+use crate::state::{InstanceKey, InstanceRecord, Phase, RepeatedStep, SkipReason};
 use crate::view::View;
 
 /// A preview searches the start of a child among this many messages. Beyond them, it takes a missing child for a purged one.
@@ -56,7 +57,7 @@ pub struct GetRepair {
     /// Whether the parent's outbox has a message to this child, which may be its start.
     #[prost(bool, tag = "8")]
     pub has_message: bool,
-    /// Whether the command will follow the table of obstacles, because all nodes know it.
+    /// Always set, because the last release asks the gate only then.
     #[prost(bool, tag = "9")]
     pub has_obstacles: bool,
     /// Whether the repair is a restart. Only an obstacle refuses it.
@@ -68,6 +69,12 @@ pub struct GetRepair {
     /// The handler of this child, if the parent has last heard that its compensation is due.
     #[prost(string, optional, tag = "12")]
     pub due_handler: Option<String>,
+    /// The command set that all nodes know, and that the command will state.
+    #[prost(uint32, tag = "13")]
+    pub command_set: u32,
+    /// Whether the repair is a reset to a step, of this orchestration or of an ancestor.
+    #[prost(bool, tag = "14")]
+    pub is_reset: bool,
 }
 
 /// Response to [`GetRepair`].
@@ -194,9 +201,22 @@ pub struct ChildCheck {
     pub step: StepGroup,
 }
 
+/// What the repair of an ancestor, or its own repair, does with an orchestration.
+enum Fate {
+    /// It gets a new history.
+    Rewritten,
+    /// It may start from its beginning.
+    Forgotten,
+    /// It forgets a termination that has come after its failure.
+    Released,
+    Stays,
+    /// It stays, and gives its failure or its termination to its parent.
+    GivesFailure,
+    Refused(SkipReason),
+}
+
 impl GetRepair {
     pub(crate) fn answer(&self, view: &dyn View) -> RepairAnswer {
-        use OrchestrationStatus::{Canceled, Failed, Terminated};
         let is_meant = |record: &InstanceRecord| {
             self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
         };
@@ -208,136 +228,188 @@ impl GetRepair {
             // The ancestors have answered for themselves.
             record.leave_compensation();
         }
-        let mut answer =
-            RepairAnswer { revision: Some(Revision::of(&record)), ..Default::default() };
-        let is_forgotten = match (self.need(), record.status()) {
-            // The command itself refuses an orchestration that has not ended.
-            _ if self.is_restart
-                && !self.is_copy
-                && self.parent.is_none()
-                && !record.is_terminal() =>
-            {
-                return answer;
+        let gate = self.gate(view);
+        let history = || History::read(view, &self.at, &record);
+        // A parent waits for an unfinished compensation.
+        let gives_failure = record.due_handler().is_none();
+        let answer = match self.fate(gate, &record) {
+            Fate::Refused(reason) => return refusal(reason),
+            Fate::Stays => RepairAnswer::default(),
+            Fate::GivesFailure => {
+                RepairAnswer { keeps_failure: gives_failure, ..Default::default() }
             }
-            _ if self.is_restart => true,
-            _ if self.parent.is_none() => false,
-            (ChildNeed::NewResult, Failed) => false,
-            (ChildNeed::NewResult, Terminated | Canceled) => true,
-            (ChildNeed::Ended, _) if record.is_terminal() => true,
-            (ChildNeed::Ended, _) => return refusal(SkipReason::RunningChild),
-            (ChildNeed::Continuation, Terminated | Canceled) => false,
-            // Its termination would reach the parent after the reset.
-            (ChildNeed::Continuation, _)
-                if !record.is_terminal()
-                    && (self.has_message || record.phase() != Phase::Active) =>
-            {
-                return refusal(SkipReason::Terminating);
-            }
-            (ChildNeed::AnyResult | ChildNeed::Continuation, Failed | Terminated | Canceled) => {
-                return RepairAnswer { keeps_failure: true, ..answer };
-            }
-            _ => return answer,
-        };
-        if is_forgotten && record.has_running_handler() && !self.is_restart {
-            return RepairAnswer { refusal: Some(SkipReason::RunningHandler.into()), ..answer };
-        }
-        answer.execution_id = record.execution_id().to_owned();
-        answer.parent = record.parent_ref();
-        let history = History::read(view, &self.at, &record);
-        let rewrite = if is_forgotten {
-            answer.starts_again = self.need() == ChildNeed::NewResult;
-            // A restart repeats only the last generation of its root.
-            answer.further_children = read::earlier_generations(view, &self.at, &record)
-                .filter(|_| self.parent.is_some());
-            Ok(Rewrite::of_forgotten(&history))
-        } else {
-            let (step, options) = (self.step.as_ref(), self.options.as_ref());
-            Rewrite::of(&history, &record, step, options).and_then(|rewrite| match step {
-                Some(_) => Ok(rewrite),
-                None => check_wrapped_cause(&history, options).map(|()| rewrite),
-            })
-        };
-        if let Ok(rewrite) = &rewrite
-            && let rerun = if is_forgotten { Rerun::Restart } else { rewrite.rerun() }
-            && let Some(refused) = self.answer_with_obstacle(view, &record, rerun)
-        {
-            return RepairAnswer { refusal: refused.refusal, undone: refused.undone, ..answer };
-        }
-        let groups =
-            |steps: &[(usize, StepEffect)]| merge(steps.iter().map(|it| group(&history, *it)));
-        match rewrite {
-            Err((reason, steps)) => {
-                answer.refusal = Some(reason.into());
-                let steps: Vec<_> =
-                    steps.into_iter().map(|it| (it, StepEffect::Forgotten)).collect();
-                // The first step has another meaning than the others.
-                let (first, others) = steps.split_at(steps.len().min(1));
-                answer.steps = [groups(first), groups(others)].concat();
-                answer.undone = UndoneBy::of(&record);
-                if reason == SkipReason::NewSteps {
-                    answer.compensation = compensation(&history, steps[0].0);
+            Fate::Released => {
+                let history = history();
+                let children = needs_of_failed_parent(&history);
+                RepairAnswer {
+                    keeps_failure: gives_failure && self.need() == ChildNeed::Continuation,
+                    hazards: Some(Hazards {
+                        released: vec![self.at.instance.clone()],
+                        ..Default::default()
+                    }),
+                    children: self.child_checks(
+                        view,
+                        &history,
+                        &Rewrite { children, ..Default::default() },
+                    ),
+                    ..Default::default()
                 }
             }
-            Ok(rewrite) => {
-                let timers = self.overdue_timers(&history, &record, &rewrite);
-                answer.steps = groups(&rewrite.effects);
-                answer
-                    .steps
-                    .extend(timers.map(|it| group(&history, (it, StepEffect::FiresAtOnce))));
-                answer.steps.extend((record.kept().dropped() > 0 && !is_forgotten).then(|| {
-                    StepGroup {
-                        effect: StepEffect::Dropped.into(),
-                        kind: StepKind::EventReceived.into(),
-                        name: "An event beyond the limits of a history".to_owned(),
-                        count: record.kept().dropped(),
-                        instance: history.instance.clone(),
-                        number: history.steps.len() as u32,
-                        further_instances: 0,
+            Fate::Forgotten => match gate.pass(&record, self.way_of_forgotten()) {
+                Err(reason) => refusal_of(&record, reason),
+                Ok(_) => {
+                    let history = history();
+                    RepairAnswer {
+                        starts_again: self.need() == ChildNeed::NewResult,
+                        // A restart repeats only the last generation of its root.
+                        further_children: read::earlier_generations(view, &self.at, &record)
+                            .filter(|_| self.parent.is_some()),
+                        ..self.describe(
+                            view,
+                            &history,
+                            &record,
+                            &Rewrite::of_forgotten(&history),
+                            &[],
+                        )
                     }
-                }));
-                answer.step = rewrite.mode.reset_step().map(|step| step as u32);
-                answer.compensation =
-                    rewrite.mode.reset_step().and_then(|step| compensation(&history, step));
-                let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
-                let has_ended_child = history
-                    .steps
-                    .iter()
-                    .any(|it| it.child.is_some() && it.last.is_some_and(|end| rewrite.keeps(end)));
-                let is_continued_child = rewrite.mode.is_to_end() && self.parent.is_some();
-                answer.hazards = Some(Hazards {
-                    has_deadline: rules.deadline_for(&record, self.now).is_some(),
-                    continued_children: Vec::from_iter(
-                        is_continued_child.then(|| self.at.instance.clone()),
-                    ),
-                    may_leave_descendants: rewrite.mode.is_to_end()
-                        && (has_ended_child
-                            || read::earlier_generations(view, &self.at, &record).is_some()),
-                    ..Hazards::of(&history, &record, &rewrite)
-                });
-                answer.children = self.child_checks(view, &history, &rewrite);
-                let arriving =
-                    rewrite.effects.iter().filter(|(_, it)| *it == StepEffect::ArrivesAgain);
-                let senders: BTreeSet<_> =
-                    arriving.map(|(it, _)| history.sender(&history.steps[*it])).collect();
-                answer.senders = senders.into_iter().collect();
-            }
+                }
+            },
+            Fate::Rewritten => self.answer_with_rewrite(view, &history(), &record),
+        };
+        RepairAnswer {
+            revision: Some(Revision::of(&record)),
+            execution_id: record.execution_id().to_owned(),
+            parent: record.parent_ref(),
+            ..answer
         }
-        answer
     }
 
-    /// Returns the refusal, if the repair would run the steps of `record` again and must not.
-    fn answer_with_obstacle(
+    pub(super) fn gate<'a>(&'a self, view: &'a dyn View) -> Gate<'a> {
+        Gate::of_query(view, &self.at, self.command_set)
+    }
+
+    fn fate(&self, gate: Gate<'_>, record: &InstanceRecord) -> Fate {
+        use ChildNeed::{AnyResult, Continuation, ContinuationIfSafe, Ended, NewResult, NoStop};
+        use Phase::{Active, Cancelled, Completed, Failed, Terminated};
+        let takes_back =
+            self.options.as_ref().is_some_and(|it| it.to_end) && gate.has(Feature::FinalStops);
+        if self.parent.is_none() {
+            return match () {
+                // The command itself refuses an orchestration that has not ended.
+                () if self.is_restart && !self.is_copy && !record.is_terminal() => Fate::Stays,
+                () if self.is_restart => Fate::Forgotten,
+                () if takes_back && record.has_late_termination() => Fate::Released,
+                () => Fate::Rewritten,
+            };
+        }
+        match (self.need(), record.phase()) {
+            _ if self.is_restart => Fate::Forgotten,
+            (Continuation | ContinuationIfSafe | NoStop, _)
+                if takes_back && record.has_late_termination_of_ancestor() =>
+            {
+                Fate::Released
+            }
+            (NewResult, Failed) | (Continuation | ContinuationIfSafe, Terminated | Cancelled) => {
+                Fate::Rewritten
+            }
+            (NewResult, Terminated | Cancelled)
+            | (Ended, Completed | Failed | Terminated | Cancelled) => Fate::Forgotten,
+            (Ended, _) => Fate::Refused(SkipReason::RunningChild),
+            (AnyResult | Continuation, Failed | Terminated | Cancelled) => Fate::GivesFailure,
+            (Continuation, Completed) => Fate::Stays,
+            // Its termination would reach the parent after the reset.
+            (Continuation, phase) if self.has_message || phase != Active => {
+                Fate::Refused(SkipReason::Terminating)
+            }
+            _ => Fate::Stays,
+        }
+    }
+
+    fn way_of_forgotten(&self) -> Rerun {
+        match () {
+            () if self.is_copy => Rerun::Copy,
+            () if self.is_restart => Rerun::Restart,
+            () if self.is_reset => Rerun::ChildOfReset,
+            () => Rerun::ChildOfRewind,
+        }
+    }
+
+    fn answer_with_rewrite(
         &self,
         view: &dyn View,
+        history: &History,
         record: &InstanceRecord,
-        rerun: Rerun,
-    ) -> Option<RepairAnswer> {
-        let rerun = if self.is_copy { Rerun::Copy } else { rerun };
-        let rules = read::end_rules_of(view, self.at.hub).filter(|_| self.has_obstacles)?;
-        let reason = record.obstacle(rerun, &rules)?;
-        let handler = record.due_handler().cloned();
-        let undone = handler.map(|instance| UndoneBy { instance, ..Default::default() });
-        Some(RepairAnswer { undone, ..refusal(reason) })
+    ) -> RepairAnswer {
+        let (step, options) = (self.step.as_ref(), self.options.as_ref());
+        let rewrite = Rewrite::of(self.gate(view), history, record, step, options);
+        let rewrite = rewrite.and_then(|(rewrite, _)| match step {
+            Some(_) => Ok(rewrite),
+            None => check_wrapped_cause(history, options).map(|()| rewrite),
+        });
+        match rewrite {
+            Ok(rewrite) => self.describe(
+                view,
+                history,
+                record,
+                &rewrite,
+                &unlisted_steps(history, record, &rewrite),
+            ),
+            Err((reason, steps)) => {
+                // The first step has another meaning than the others.
+                let (first, others) = steps.split_at(steps.len().min(1));
+                let groups = |steps: &[usize]| {
+                    merge(steps.iter().map(|it| group(history, (*it, StepEffect::Forgotten))))
+                };
+                let failed = first.first().filter(|_| reason == SkipReason::NewSteps);
+                RepairAnswer {
+                    steps: [groups(first), groups(others)].concat(),
+                    compensation: failed.and_then(|step| compensation(history, *step)),
+                    ..refusal_of(record, reason)
+                }
+            }
+        }
+    }
+
+    /// Says what a safe rewrite does. The history lacks the steps in `unlisted`.
+    fn describe(
+        &self,
+        view: &dyn View,
+        history: &History,
+        record: &InstanceRecord,
+        rewrite: &Rewrite,
+        unlisted: &[StepGroup],
+    ) -> RepairAnswer {
+        let mut steps = merge(rewrite.effects.iter().map(|it| group(history, *it)));
+        let timers = self.overdue_timers(self.gate(view), history, record, rewrite);
+        steps.extend(timers.map(|it| group(history, (it, StepEffect::FiresAtOnce))));
+        steps.extend_from_slice(unlisted);
+
+        let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
+        let has_ended_child =
+            |step: &Step| step.child.is_some() && step.last.is_some_and(|end| rewrite.keeps(end));
+        let is_continued_child = rewrite.mode.is_to_end() && self.parent.is_some();
+        let hazards = Hazards {
+            has_deadline: rules.deadline_for(record, self.now).is_some(),
+            continued_children: Vec::from_iter(
+                is_continued_child.then(|| self.at.instance.clone()),
+            ),
+            may_leave_descendants: rewrite.mode.is_to_end()
+                && (history.steps.iter().any(has_ended_child)
+                    || read::earlier_generations(view, &self.at, record).is_some()),
+            ..Hazards::of(history, record, rewrite)
+        };
+        let arriving = rewrite.steps_with(StepEffect::ArrivesAgain);
+        let senders: BTreeSet<_> =
+            arriving.iter().map(|it| history.sender(&history.steps[*it])).collect();
+        RepairAnswer {
+            steps,
+            step: rewrite.mode.reset_step().map(|step| step as u32),
+            compensation: rewrite.mode.reset_step().and_then(|step| compensation(history, step)),
+            hazards: Some(hazards),
+            children: self.child_checks(view, history, rewrite),
+            senders: senders.into_iter().collect(),
+            ..Default::default()
+        }
     }
 
     /// Answers for a child that was purged or replaced, or that has not started yet. `other` has its id now.
@@ -346,6 +418,9 @@ impl GetRepair {
         view: &dyn View,
         other: Option<&InstanceRecord>,
     ) -> RepairAnswer {
+        if matches!(self.need(), ChildNeed::NoStop | ChildNeed::ContinuationIfSafe) {
+            return RepairAnswer::default();
+        }
         let starts_again = self.need() != ChildNeed::Ended;
         let is_replaced =
             other.is_some_and(|it| it.parent().is_none() && it.created() >= self.since);
@@ -367,9 +442,10 @@ impl GetRepair {
             return refusal(SkipReason::ChildPurged);
         }
         if let Some(other) = other.filter(|_| starts_again)
-            && let Some(refused) = self.answer_with_obstacle(view, other, Rerun::Restart)
+            && let Err(reason) =
+                self.gate(view).pass(other, if self.is_copy { Rerun::Copy } else { Rerun::Restart })
         {
-            return refused;
+            return refusal_of(other, reason);
         }
         let first_of_other = other.map(|it| {
             it.first_generation().filter(|first| *first > 0).unwrap_or_else(|| it.generation())
@@ -380,18 +456,19 @@ impl GetRepair {
             current: first_of_other.unwrap_or(u64::MAX),
             created: self.since,
         });
-        let lost_handler = self.due_handler.clone().filter(|_| self.has_obstacles);
+        let lost_handler = self.due_handler.clone();
         RepairAnswer { starts_again, further_children, lost_handler, ..Default::default() }
     }
 
     /// Returns the timers that fire at once after the repair.
     pub(super) fn overdue_timers(
         &self,
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
         rewrite: &Rewrite,
     ) -> impl Iterator<Item = usize> {
-        let shift = timer_shift(record, self.options.as_ref(), self.now);
+        let shift = TimerShift::of(gate, record, self.options.as_ref(), self.now);
         let is_overdue = move |number: &usize| {
             let step = &history.steps[*number];
             let Some(due) = history.due(step) else { return false };
@@ -407,7 +484,7 @@ impl GetRepair {
             }
             match step.last {
                 Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
-                None => due.saturating_add(shift) <= self.now,
+                None => shift.moved(due) <= self.now,
             }
         };
         (0..history.steps.len()).filter(is_overdue)
@@ -428,12 +505,13 @@ impl GetRepair {
             let query = GetRepair {
                 has_message: step.last.is_none() && receivers.contains(&at),
                 at,
-                step: (*need == ChildNeed::Continuation).then(StepRef::default),
+                step: matches!(need, ChildNeed::Continuation | ChildNeed::ContinuationIfSafe)
+                    .then(StepRef::default),
                 parent: Some(ParentRef {
                     instance: self.at.instance.clone(),
                     link: child.link(item),
                 }),
-                need: child.need(*need).into(),
+                need: rewrite.need_of(child, *need).into(),
                 options: self.options.as_ref().map(RepairOptions::of_child),
                 now: self.now,
                 since: time_of(&history.encoded[step.first]),
@@ -442,7 +520,7 @@ impl GetRepair {
             };
             Some(ChildCheck { query, step: group(history, (*number, StepEffect::StartsAgain)) })
         };
-        rewrite.children.iter().filter_map(check).collect()
+        rewrite.children.iter().chain(&rewrite.failed_children).filter_map(check).collect()
     }
 }
 
@@ -456,6 +534,42 @@ pub(super) fn receivers_of_messages(view: &dyn View, history: &History) -> BTree
 
 fn refusal(reason: SkipReason) -> RepairAnswer {
     RepairAnswer { refusal: Some(reason.into()), ..Default::default() }
+}
+
+/// Also names the handler or the ancestor that is the cause.
+fn refusal_of(record: &InstanceRecord, reason: SkipReason) -> RepairAnswer {
+    let due = record.due_handler().filter(|_| reason == SkipReason::DueCompensation);
+    let due = due.map(|it| UndoneBy { instance: it.clone(), ..Default::default() });
+    RepairAnswer { undone: due.or_else(|| UndoneBy::of(record)), ..refusal(reason) }
+}
+
+/// Returns what a repair does with things that are no steps of the history: lost events, and the steps of an earlier repair.
+fn unlisted_steps(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Vec<StepGroup> {
+    let group = |effect: StepEffect, kind: StepKind, name: &str, count| StepGroup {
+        effect: effect.into(),
+        kind: kind.into(),
+        name: name.to_owned(),
+        count,
+        instance: history.instance.clone(),
+        number: history.steps.len() as u32,
+        further_instances: 0,
+    };
+    let lost = Some(record.kept().dropped()).filter(|count| *count > 0);
+    let lost = lost.map(|count| {
+        group(
+            StepEffect::Dropped,
+            StepKind::EventReceived,
+            "An event beyond the limits of a history",
+            count,
+        )
+    });
+    let repeated =
+        rewrite.due_turn.iter().flat_map(|turn| &turn.steps).filter(|it| it.failure.is_some());
+    let repeated = repeated.map(|RepeatedStep { name, .. }| {
+        let name = if name.is_empty() { "A step of the last repair" } else { name };
+        group(StepEffect::RepeatsUnknown, StepKind::Activity, name, 1)
+    });
+    merge(lost.into_iter().chain(repeated))
 }
 
 pub(super) fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup {

@@ -1,12 +1,49 @@
-//! Gives the timers around the step of a reset new time.
+//! Gives timers new time: the open ones of an orchestration that has stood still, and those around the step of a reset.
 //!
 //! An orchestrator races `ship` against a timer of five minutes, and the timer wins. After a reset to `ship`, the code computes
 //! the same due time, because its clock continues at the old turn. That clock must not move: generated ids derive from it, and
 //! serve as payment keys. So only the timer moves.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::{History, StepKind};
+use crate::command::{Feature, RepairOptions};
+use crate::rerun::Gate;
+use crate::state::InstanceRecord;
+
+/// How a repair moves the open timers.
+pub(crate) struct TimerShift {
+    /// The time since the end of the orchestration in nanoseconds, or 0 if no timer moves.
+    pub(super) time: i64,
+    /// The due times that move.
+    due_times: RangeInclusive<i64>,
+}
+
+impl TimerShift {
+    /// With the option, all timers move. A reset to the end moves those that have become due since the termination: a review must
+    /// not expire because nobody could answer it.
+    pub(crate) fn of(
+        gate: Gate<'_>,
+        record: &InstanceRecord,
+        options: Option<&RepairOptions>,
+        now: i64,
+    ) -> TimerShift {
+        let ended = record.completed().unwrap_or(now);
+        let time = now.saturating_sub(ended).max(0);
+        match options {
+            Some(it) if it.shifts_timers => TimerShift { time, due_times: i64::MIN..=i64::MAX },
+            Some(it) if it.to_end && gate.has(Feature::FinalStops) => {
+                TimerShift { time, due_times: ended.saturating_add(1)..=now }
+            }
+            _ => TimerShift { time: 0, due_times: i64::MIN..=i64::MAX },
+        }
+    }
+
+    pub(crate) fn moved(&self, due: i64) -> i64 {
+        if self.due_times.contains(&due) { due.saturating_add(self.time) } else { due }
+    }
+}
 
 /// Returns the timers that would end the repeated step `target` early, each with the time that it had left at this step.
 pub(super) fn renewed_timers(history: &History, target: usize) -> BTreeMap<usize, i64> {

@@ -16,7 +16,8 @@ use crate::time::nanos;
 use crate::view::View;
 
 /// The error types with which the engine refuses the start of a child, because its id is in use.
-const REFUSED_STARTS: [&str; 2] = ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce"];
+const REFUSED_STARTS: [&str; 3] =
+    ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce", "SubOrchestrationStopped"];
 
 /// A step. `first` and `last` are indices in [`History::events`].
 pub(crate) struct Step {
@@ -59,6 +60,8 @@ pub(crate) struct History {
     pub(crate) stored: usize,
     pub(crate) steps: Vec<Step>,
     pub(super) retries: Vec<Retry>,
+    /// The external events that an operator has dropped. Their steps keep their numbers.
+    pub(super) dropped: Vec<usize>,
 }
 
 impl History {
@@ -66,7 +69,9 @@ impl History {
         let mut encoded = read::events(view, at, record.generation(), record.history().events());
         let stored = encoded.len();
         encoded.extend(read::unprocessed_events(view, at, record));
-        History::of(at, encoded, stored, read::children(view, at, record.generation()))
+        let children = read::children(view, at, record.generation());
+        let dropped = record.history().dropped().iter().map(|it| *it as usize).collect();
+        History { dropped, ..History::of(at, encoded, stored, children) }
     }
 
     /// The first `stored` events are those of the history.
@@ -85,8 +90,16 @@ impl History {
         });
         let steps = pair_events(&events, children);
         let (instance, turns) = (at.instance.clone(), turns.collect());
-        let mut history =
-            History { instance, encoded, events, turns, stored, steps, retries: Vec::new() };
+        let mut history = History {
+            instance,
+            encoded,
+            events,
+            turns,
+            stored,
+            steps,
+            retries: Vec::new(),
+            dropped: Vec::new(),
+        };
         for step in &mut history.steps {
             let repeated = Some(extension(&history.encoded[step.first]).turn).filter(|it| *it > 0);
             step.turn = repeated.unwrap_or(history.turns[step.first]);
@@ -109,6 +122,42 @@ impl History {
             EventType::TaskFailed(it) => Some(it.failure_details.as_ref()),
             EventType::SubOrchestrationInstanceFailed(it) => Some(it.failure_details.as_ref()),
             EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
+            _ => None,
+        }
+    }
+
+    /// Whether a step has had an effect for certain.
+    pub(crate) fn has_completed_side_effect(&self) -> bool {
+        self.steps.iter().any(|step| match step.kind {
+            StepKind::EventSent | StepKind::Signal => true,
+            kind => kind.has_side_effects() && step.last.is_some() && self.failure(step).is_none(),
+        })
+    }
+
+    pub(crate) fn is_dropped(&self, step: &Step) -> bool {
+        self.dropped.contains(&step.first)
+    }
+
+    /// Whether an external event was all that its turn got, and the code has begun a step in that turn.
+    pub(crate) fn has_answered(&self, event: &Step) -> bool {
+        let turn = self.turns[event.first];
+        let first = self.turns.partition_point(|it| *it < turn);
+        // The turn begins with `orchestratorStarted`.
+        let begins_step = |step: &Step| step.kind.is_request() && step.first == event.first + 1;
+        event.first == first + 1 && self.steps.iter().any(begins_step)
+    }
+
+    /// See [`EventExtension::has_changed_status`].
+    pub(crate) fn has_changed_status(&self, event: &Step) -> bool {
+        event.kind == StepKind::EventReceived
+            && extension(&self.encoded[event.first]).has_changed_status
+    }
+
+    /// Returns the input in an event, if no turn carries it (R3.24).
+    pub(crate) fn omitted_input(&self, index: usize) -> Option<&Text> {
+        match self.event(index)? {
+            EventType::TaskScheduled(it) => it.input.as_ref(),
+            EventType::SubOrchestrationInstanceCreated(it) => it.input.as_ref(),
             _ => None,
         }
     }

@@ -5,21 +5,22 @@
 //!
 //! A child that the orchestration still awaited continues in the same way, if it was terminated too.
 
+use std::collections::BTreeSet;
+
 use durahub_proto::wire::history_event::EventType;
 
 use super::reset::forget_from;
 use super::{ChildNeed, History, Mode, Refusal, Rewrite, StepEffect};
-use crate::command::RepairOptions;
+use crate::command::{Feature, RepairOptions};
+use crate::rerun::Gate;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
 pub(super) fn rewrite(
+    gate: Gate<'_>,
     history: &History,
     record: &InstanceRecord,
     options: Option<&RepairOptions>,
 ) -> Result<Rewrite, Refusal> {
-    if let Some(reason) = refusal(record) {
-        return Err((reason, Vec::new()));
-    }
     let begins_turn =
         |index: &usize| matches!(history.event(*index), Some(EventType::OrchestratorStarted(_)));
     let end = (0..history.stored).rfind(begins_turn).unwrap_or(0);
@@ -42,6 +43,11 @@ pub(super) fn rewrite(
     for (_, need) in rewrite.children.iter_mut().filter(|(_, it)| *it == ChildNeed::AnyResult) {
         *need = ChildNeed::Continuation;
     }
+    if gate.has(Feature::FinalStops) {
+        let awaited: BTreeSet<_> = rewrite.children.iter().map(|(number, _)| *number).collect();
+        rewrite.failed_children = needs_of_failed_parent(history);
+        rewrite.failed_children.retain(|(number, _)| !awaited.contains(number));
+    }
     // No code has acted on these events yet.
     for (_, effect) in rewrite.effects.iter_mut().filter(|(_, it)| *it == StepEffect::ArrivesAgain)
     {
@@ -53,16 +59,22 @@ pub(super) fn rewrite(
 /// The type of the failure that a parent gets for a terminated child.
 pub(crate) const TERMINATED: &str = "SubOrchestrationTerminated";
 
-fn refusal(record: &InstanceRecord) -> Option<SkipReason> {
+/// Says why an orchestration has no termination to take back.
+pub(super) fn check_phase(record: &InstanceRecord) -> Result<(), SkipReason> {
     match record.phase() {
-        Phase::Cancelled => Some(SkipReason::Cancelled),
-        Phase::Terminating => Some(SkipReason::Terminating),
-        phase if phase != Phase::Terminated => Some(SkipReason::NotTerminated),
-        _ if !record.undone_with().is_empty() => Some(SkipReason::UndoneAncestor),
-        // Even a handler that does not compensate may have told the customer that the order is void.
-        _ if record.handler().is_some_and(|it| it.has_begun_step) => {
-            Some(SkipReason::HandlerHasBegun)
-        }
-        _ => None,
+        Phase::Terminated => Ok(()),
+        Phase::Cancelled => Err(SkipReason::Cancelled),
+        Phase::Terminating => Err(SkipReason::Terminating),
+        _ => Err(SkipReason::NotTerminated),
     }
+}
+
+/// Returns the children that a recursive termination can have stopped, if their parent waits for no result.
+pub(crate) fn needs_of_failed_parent(history: &History) -> Vec<(usize, ChildNeed)> {
+    let children = history.steps.iter().enumerate().filter(|(_, step)| step.child.is_some());
+    let needs = children.filter_map(|(number, step)| match step.last {
+        None => Some((number, ChildNeed::ContinuationIfSafe)),
+        Some(_) => history.failure(step).map(|_| (number, ChildNeed::NoStop)),
+    });
+    needs.collect()
 }

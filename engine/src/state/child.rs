@@ -11,7 +11,7 @@ use durahub_proto::wire::TaskFailureDetails;
 
 use super::message::{ChildRef, RewindMessage};
 use super::{ActionKey, HandlerRef, InstanceKey};
-use crate::repair::ChildNeed;
+use crate::command::RepairPlan;
 use crate::report::Report;
 
 /// A child that a generation of an orchestration has started.
@@ -42,6 +42,9 @@ pub struct ChildRecord {
     /// The failure that the parent's code gets when the compensation of the child has finished. `has_result` is already true.
     #[prost(message, optional, boxed, tag = "8")]
     pub held_failure: Option<Box<TaskFailureDetails>>,
+    /// Set if an operator has asked that the child starts over after its compensation. The parent's code then gets no failure.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub start_over: Option<Box<RepairPlan>>,
 }
 
 impl ChildRecord {
@@ -62,14 +65,6 @@ impl ChildRecord {
     /// Whether the code of the parent has yet to get the end of the child.
     pub(crate) fn is_open(&self) -> bool {
         !self.has_result || self.held_failure.is_some()
-    }
-
-    /// Returns what a repair needs from the child. A rewind whose message is still deferred counts too.
-    pub(crate) fn need(&self, need: ChildNeed) -> ChildNeed {
-        match &self.deferred {
-            Some(message) if need == ChildNeed::AnyResult => message.need(),
-            _ => need,
-        }
     }
 }
 

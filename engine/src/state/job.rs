@@ -346,4 +346,8 @@ pub enum SkipReason {
     ParentHasFailure = 39,
     /// A terminated child was purged, so it could only start from its beginning.
     ChildPurged = 40,
+    /// A client has cancelled or terminated the orchestration, before or after its failure.
+    Stopped = 41,
+    /// The code has answered an event with a new custom status, while a last step was open.
+    Overtaken = 42,
 }

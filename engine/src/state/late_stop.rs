@@ -5,7 +5,7 @@
 
 use super::{EndRules, InstanceRecord, Phase};
 
-/// The request. A rewind and a reset begin a new generation, which does not inherit it.
+/// The request. A reset begins a new generation, which does not inherit it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct LateStop {
     /// Time of the request, in nanoseconds since the Unix epoch.
@@ -14,6 +14,9 @@ pub struct LateStop {
     /// False for a termination, and for the deadline of an ancestor.
     #[prost(bool, tag = "2")]
     pub is_cancellation: bool,
+    /// Whether only the termination of an ancestor has reached the orchestration.
+    #[prost(bool, tag = "3")]
+    pub is_from_ancestor: bool,
 }
 
 impl InstanceRecord {
@@ -39,10 +42,27 @@ impl InstanceRecord {
             || self.late_stop().is_some_and(|it| it.is_cancellation)
     }
 
-    /// Whether a cancellation, or else a termination, would change [`InstanceRecord::late_stop`].
+    /// Whether a termination, or the cancellation of a client, has stopped the code. A deadline is no such stop.
+    pub(crate) fn is_stopped_by_client(&self) -> bool {
+        self.is_being_terminated()
+            || self.phase() == Phase::Terminated
+            || self.is_cancelled_by_client()
+    }
+
+    /// Whether the orchestration was terminated after its failure, and not cancelled.
+    pub(crate) fn has_late_termination(&self) -> bool {
+        self.late_stop().is_some_and(|it| !it.is_cancellation)
+    }
+
+    pub(crate) fn has_late_termination_of_ancestor(&self) -> bool {
+        self.late_stop().is_some_and(|it| it.is_from_ancestor)
+    }
+
+    /// Whether a client's cancellation, or else its termination, would change [`InstanceRecord::late_stop`].
     pub fn takes_late_stop(&self, is_cancellation: bool) -> bool {
-        let is_new = self.late_stop().is_none_or(|it| is_cancellation && !it.is_cancellation);
-        is_new && self.is_stopped_by_failure()
+        let is_weaker =
+            |it: LateStop| it.is_from_ancestor || (is_cancellation && !it.is_cancellation);
+        self.late_stop().is_none_or(is_weaker) && self.is_stopped_by_failure()
     }
 }
 

@@ -32,7 +32,7 @@ pub struct MessageRecord {
     /// dropped.
     #[prost(
         oneof = "MessageBody",
-        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39"
+        tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 42"
     )]
     pub body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
@@ -113,6 +113,9 @@ pub enum MessageBody {
     /// A rewind has continued this child without its compensation, so its parent waits for a new result.
     #[prost(message, tag = "39")]
     ChildContinues(ChildRef),
+    /// The termination of an ancestor was taken back.
+    #[prost(message, tag = "42")]
+    TakeBack(TakeBackMessage),
 }
 
 /// Starts an orchestration.
@@ -134,6 +137,9 @@ pub struct StartMessage {
     /// The first generation of the parent, if it has had an earlier one. Otherwise 0.
     #[prost(uint64, tag = "5")]
     pub first_generation: u64,
+    /// The value of `InstanceRecord::run_since` for the parent.
+    #[prost(uint64, tag = "6")]
+    pub run_since: u64,
 }
 
 /// Starts the orchestration of a schedule's run.
@@ -271,6 +277,9 @@ pub struct HandlerMessage {
     /// Set if the receiver is the parent: the child that has ended.
     #[prost(message, optional, tag = "2")]
     pub child: Option<ChildRef>,
+    /// Whether a client has stopped that child since its failure.
+    #[prost(bool, tag = "3")]
+    pub is_stopped: bool,
 }
 
 /// A parent that sends a message to its child.
@@ -319,6 +328,23 @@ impl RewindMessage {
     pub(crate) fn drop_plan(&mut self) {
         self.plan.iter_mut().for_each(|plan| **plan = RepairPlan::default());
     }
+}
+
+/// Tells a child whose end its parent does not await that a termination was taken back.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TakeBackMessage {
+    /// The parent.
+    #[prost(message, required, tag = "1")]
+    pub from: ParentRef,
+    /// What the parent needs.
+    #[prost(enumeration = "ChildNeed", tag = "2")]
+    pub need: i32,
+    /// The options of the reset.
+    #[prost(message, required, tag = "3")]
+    pub options: RepairOptions,
+    /// Reason for the reset.
+    #[prost(message, optional, tag = "4")]
+    pub reason: Option<Text>,
 }
 
 /// Sends an operation to an entity.

@@ -6,7 +6,7 @@
 //!
 //! The table does not show what a failed orchestration stores for a repair: events, and a [`LateStop`](super::LateStop).
 //!
-//! A request that runs the steps a second time must also pass the table of [`InstanceRecord::obstacle`].
+//! A request that runs the steps a second time must also pass the gate in `rerun.rs`.
 //!
 //! The log contains commands whose results depend on this table. So a changed entry needs a new `Feature`.
 

@@ -20,6 +20,12 @@ pub struct RepairTurn {
     /// Whether a timer has fired since the steps began.
     #[prost(bool, tag = "5")]
     pub is_overtaken: bool,
+    /// The ids of the open timers that began with the steps. Each may be their timeout.
+    #[prost(int32, repeated, tag = "6")]
+    pub timeouts: Vec<i32>,
+    /// The ids of the open timers of retry policies, which win no race.
+    #[prost(int32, repeated, tag = "7")]
+    pub backoffs: Vec<i32>,
 }
 
 /// A request that the repair has removed from the history, or the next attempt of a retry policy.
@@ -43,4 +49,7 @@ pub struct RepeatedStep {
     /// The field `EventExtension::attempts` of that failure.
     #[prost(uint32, tag = "6")]
     pub attempts: u32,
+    /// Beginning of its name, for previews.
+    #[prost(string, tag = "7")]
+    pub name: String,
 }

@@ -33,6 +33,9 @@ pub struct TimerRecord {
     /// The timer is older than the steps from this number on, so it is not their timeout. 0 if that is unknown.
     #[prost(uint64, tag = "8")]
     pub later_steps: u64,
+    /// Whether it lasts as long as the parts into which the SDKs cut a long timer.
+    #[prost(bool, tag = "9")]
+    pub may_be_part: bool,
 }
 
 /// What the timer does when it fires.

@@ -31,7 +31,8 @@ impl TestPartition {
     }
 
     fn drop_command_for(&self, wanted: StepRef) -> Command {
-        let found = FindQueuedEvents { at: key("a"), wanted }.run(&self.rows);
+        let found =
+            FindQueuedEvents { at: key("a"), wanted, includes_stored: false }.run(&self.rows);
         Command::ControlStep(ControlStep {
             hub: HUB,
             instance: "a".into(),

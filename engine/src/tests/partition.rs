@@ -200,6 +200,7 @@ impl TestPartition {
             run_micros: None,
             time: None,
             retry_for: None,
+            task_id: None,
         };
         self.propose(Command::CompleteActivity(complete))
     }

@@ -77,6 +77,7 @@ fn texts_pass_unchanged_everywhere() {
             run_micros: None,
             time: None,
             retry_for: None,
+            task_id: None,
         };
         partition.propose(Command::CompleteActivity(result));
         partition.propose(suspend("a", text.clone()));
@@ -258,6 +259,7 @@ fn failure_details_pass_unchanged() {
         run_micros: None,
         time: None,
         retry_for: None,
+        task_id: None,
     };
     partition.propose(Command::CompleteActivity(failed));
     let second = turn(&partition);

@@ -7,8 +7,8 @@ use super::Action;
 use crate::api::model::{Ending, InstanceStatus};
 
 /// What a cancellation or a termination does after a failure.
-pub(crate) const LATE_STOP_NOTE: &str =
-    "the instance has already failed, and keeps this status; from now on, no repair continues it";
+pub(crate) const LATE_STOP_NOTE: &str = "the instance has already failed, and keeps this status; from now on, no repair or rewind continues it, and no retry under its id; \
+     if it is a child whose parent has already got the failure, that parent may still repeat the work under a new id";
 
 /// A suspension stops only the code of the orchestrator.
 pub(crate) const SUSPENSION_NOTE: &str = "the server's retries go on during the suspension, so a failed activity can still succeed; to stop them, pause its name, or cancel the instance";

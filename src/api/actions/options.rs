@@ -98,7 +98,7 @@ impl ResumeOptions {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = RepairRequest)]
 pub(crate) struct FamilyOptions {
-    /// Give each instance that its handler has undone a new first turn. All its steps run again.
+    /// Give each instance that its handler has undone a new first turn, and each handler that cannot continue. All their steps run again.
     #[arg(long)]
     #[serde(default)]
     pub(crate) start_over: bool,

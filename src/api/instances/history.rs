@@ -109,7 +109,9 @@ impl Api {
         let head = head.unwrap_or_default();
         let (generation, mut end) =
             earlier.unwrap_or_else(|| (head.generation(), head.history().events()));
-        let mut hidden = Vec::new();
+        // `durahub replay` must not deliver an event that an operator has dropped.
+        let mut hidden =
+            if earlier.is_some() { Vec::new() } else { head.history().dropped().to_vec() };
         if request.for_work_item_processing {
             // A worker receives only the events that existed when its work item was created, and no later events
             // (R2.94).

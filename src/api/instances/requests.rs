@@ -25,13 +25,11 @@ impl Api {
         }
         self.check_start(hub, &request)?;
         self.check_repeating_start(hub, &request).await?;
-        let instance = request.instance_id.clone();
         let is_repeatable = request.execution_id.is_some();
         // A key shows for certain whether an earlier attempt has arrived.
         let is_retry = is_retry && key.is_none() && self.supports(Feature::RetriedStarts);
         let start = Start { hub, request, is_repeatable, is_retry, ..Default::default() };
-        let command = Command::Start(start);
-        match self.propose(hub, &instance, with_key(hub, &instance, command, key)).await? {
+        match self.submit_start(start, key).await?.map_err(status::from_rejection)? {
             Reply::Started { instance } => {
                 Ok(wire::CreateInstanceResponse { instance_id: instance })
             }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tonic::{Code, Status};
 use utoipa::ToSchema;
 
-use super::keyed_requests::{IdempotencyKey, hash, normalize, with_key};
+use super::keyed_requests::{IdempotencyKey, hash, normalize};
 use super::started_run::StartedRun;
 use crate::api::changes::Done;
 use crate::api::model::{HubView, Instance, InstanceStatus, SentEvent, Time};
@@ -20,7 +20,7 @@ use crate::api::{read_partition, status};
 use crate::engine::command::{RequestKey, SendEvent, Start};
 use crate::engine::read::{GetHead, GetRequestKey};
 use crate::engine::state::KeyRecord;
-use crate::engine::{Command, InstanceKey, Rejection, Reply};
+use crate::engine::{InstanceKey, Rejection, Reply};
 use crate::input::payload;
 
 /// A request to start an orchestration.
@@ -136,11 +136,10 @@ pub(crate) async fn start(
         request,
         is_repeatable: true,
         value_hash: content.clone(),
-        is_retry: false,
+        ..Default::default()
     };
     let key = key.map(|key| api.stored_key(key.for_start(), content.clone(), Bytes::new));
-    let command = with_key(hub.id, &id, Command::Start(start), key.clone());
-    let is_repeated = match api.submit(hub.id, &id, command).await? {
+    let is_repeated = match api.submit_start(start, key.clone()).await? {
         Ok(reply) => matches!(reply, Reply::Repeated { .. }),
         Err(exists @ Rejection::AlreadyExists { .. }) => {
             if find_run(hub, &id, &content, None).await?.is_none() {

@@ -519,6 +519,8 @@ pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
         SkipReason::ParentHasFailure => {
             "The instance is a child. It continues only with a terminated parent that still awaits it."
         }
+        SkipReason::Stopped => "The instance or a descendant was cancelled or terminated.",
+        SkipReason::Overtaken => "The code may have given a step up for an event.",
         SkipReason::ChildPurged => "A terminated child of the instance was purged.",
         SkipReason::EarlierOpenStep => "An activity from before the last steps has no result.",
         SkipReason::TimedOut => "A timer of the last steps has fired, or is overdue.",

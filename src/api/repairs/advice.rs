@@ -98,6 +98,11 @@ pub(crate) fn refusal(
         SkipReason::NotTerminated => {
             "--to-end only takes a termination back, and it is not terminated; a failed instance needs `durahub instance repair`".to_owned()
         }
+        SkipReason::Stopped => format!(
+            "{subject} was cancelled or terminated, so only a reset lets it go on; `durahub instance reset --to-end` takes a termination \
+             back; see: {}",
+            instance_command("get", instance, &format!("--task-hub {hub}"))
+        ),
         SkipReason::Cancelled => format!(
             "{subject} was cancelled, so its work may be compensated or unwanted; if it must go on, choose the step for a reset; see: {list_steps}"
         ),
@@ -317,10 +322,13 @@ fn with_verb(groups: &[StepGroup], verb: &str) -> String {
 fn warnings_of_reset_to_end(preview: &Preview) -> Vec<String> {
     let (hazards, mut warnings) = (&preview.hazards, Vec::new());
     if let children @ [_, ..] = &hazards.continued_children[..] {
-        let named = children[..children.len().min(NAMED_STEPS)].join(", ");
-        let more = if children.len() > NAMED_STEPS { " and more" } else { "" };
         warnings.push(format!(
-            "these terminated descendants continue too, even if somebody has terminated them on purpose: {named}{more}"
+            "these terminated descendants continue too, even if somebody has terminated them on purpose: {}", first_ids(children)
+        ));
+    }
+    if let released @ [_, ..] = &hazards.released[..] {
+        warnings.push(format!(
+            "these failed instances only forget their termination, so that a repair can continue them: {}", first_ids(released)
         ));
     }
     if hazards.dropped_activities > 0 {
@@ -330,6 +338,11 @@ fn warnings_of_reset_to_end(preview: &Preview) -> Vec<String> {
         ));
     }
     warnings
+}
+
+fn first_ids(ids: &[String]) -> String {
+    ids[..ids.len().min(NAMED_STEPS)].join(", ")
+        + if ids.len() > NAMED_STEPS { " and more" } else { "" }
 }
 
 pub(super) fn names(groups: &[StepGroup]) -> String {

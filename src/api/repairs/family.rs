@@ -78,6 +78,7 @@ impl Api {
     ) -> Result<FamilyPlan, Status> {
         let hub = request.hub;
         request.options.has_repair_turn = true;
+        request.command_set = self.command_set();
         let mut ancestors = self.line_of_ancestors(hub, id).await?;
         // If an ancestor no longer leads to the orchestration, the next lower one is the top of the family.
         while let Some((top, record)) = ancestors.last() {
@@ -122,18 +123,32 @@ impl Api {
         plan: &mut FamilyPlan,
         reason: Option<Text>,
     ) -> Result<bool, Status> {
-        let proposals: Vec<_> = std::mem::take(&mut plan.commands)
-            .into_iter()
-            .map(|command| self.propose_repair(RepairFamily { reason: reason.clone(), ..command }))
-            .collect();
-        let accepted: Vec<_> =
-            stream::iter(proposals).buffered(READS_AT_ONCE).try_collect().await?;
+        let commands = std::mem::take(&mut plan.commands);
+        // If a parent has missed its announcement, a handler must not hand it the failure.
+        let announced =
+            self.propose_repairs(std::mem::take(&mut plan.announcements), reason.as_ref()).await?;
+        let accepted = match announced.contains(&false) {
+            true => vec![false; commands.len()],
+            false => self.propose_repairs(commands, reason.as_ref()).await?,
+        };
         for decision in &mut plan.decisions {
             if decision.command.is_some_and(|index| !accepted[index]) {
                 decision.treatment = Treatment::Waits;
             }
         }
-        Ok(!accepted.contains(&false))
+        Ok(!announced.contains(&false) && !accepted.contains(&false))
+    }
+
+    /// Returns for each command whether it was accepted.
+    async fn propose_repairs(
+        &self,
+        commands: Vec<RepairFamily>,
+        reason: Option<&Text>,
+    ) -> Result<Vec<bool>, Status> {
+        let propose =
+            |command| self.propose_repair(RepairFamily { reason: reason.cloned(), ..command });
+        let proposals: Vec<_> = commands.into_iter().map(propose).collect();
+        stream::iter(proposals).buffered(READS_AT_ONCE).try_collect().await
     }
 
     async fn propose_repair(&self, command: RepairFamily) -> Result<bool, Status> {

@@ -132,9 +132,12 @@ impl Api {
         undoes_anyway: bool,
     ) -> Result<CheckedRepair, Status> {
         let at = InstanceKey::new(hub, instance);
-        let query = GetRepair { at, step: step.cloned(), now: self.now(), ..Default::default() };
+        let is_reset = step.is_some() && !options.to_end;
+        let query =
+            GetRepair { at, step: step.cloned(), now: self.now(), is_reset, ..Default::default() };
         let mut checked = self.check_family(query.clone(), options, undoes_anyway).await?;
         if checked.options.to_end
+            && checked.step.is_some()
             && checked.preview.refusal.is_none()
             && let Some(parent) = &checked.parent
             && self.ask_parent(hub, instance, parent).await?.may_get_failure()
@@ -171,7 +174,6 @@ impl Api {
         if !self.has_obstacles(hub) {
             return Box::pin(self.ask_family(query, options)).await;
         }
-        let query = GetRepair { has_obstacles: true, ..query };
         let repeats_steps = query.is_restart || query.step.is_some();
         let mut checked = Box::pin(self.ask_family(query.clone(), options.clone())).await?;
         // A program may repair an order as soon as it has seen the end of its handler, before the order has.
@@ -192,6 +194,7 @@ impl Api {
         }
         if preview.refusal.is_none()
             && repeats_steps
+            && !preview.hazards.released.contains(&instance)
             && let Some(ancestor) = self.due_ancestor(hub, &instance).await?
         {
             preview.refusal = refuse(instance.clone(), SkipReason::UndoneAncestor);
@@ -212,10 +215,21 @@ impl Api {
         options: RepairOptions,
     ) -> Result<CheckedRepair, Status> {
         let InstanceKey { hub, instance } = query.at.clone();
-        let GetRepair { has_obstacles, is_restart, is_copy, .. } = query;
+        let GetRepair { is_restart, is_copy, is_reset, .. } = query;
+        let command_set = self.command_set();
         let ask = |query: GetRepair| {
             let partition = self.0.partitions.of(hub, &query.at.instance);
-            read_partition(partition, GetRepair { has_obstacles, is_restart, is_copy, ..query })
+            read_partition(
+                partition,
+                GetRepair {
+                    has_obstacles: true,
+                    is_restart,
+                    is_copy,
+                    is_reset,
+                    command_set,
+                    ..query
+                },
+            )
         };
         let answer = ask(GetRepair { options: Some(options.clone()), ..query }).await?;
         let missing = || from_rejection(Rejection::NotFound { instance: instance.clone() });
@@ -324,6 +338,7 @@ impl Api {
                 | SkipReason::HandlerHasBegun
                 | SkipReason::ParentHasFailure
                 | SkipReason::ChildPurged
+                | SkipReason::Stopped
                 | SkipReason::RunningHandler) => reason,
                 reason if it.instance == instance => reason,
                 _ => SkipReason::UnsafeDescendant,

@@ -301,8 +301,8 @@ fn warnings(plan: &FamilyPlan, request: &FamilyRequest) -> Vec<String> {
     }
     if !plan.arrivals.is_empty() {
         texts.push(format!(
-            "beside the steps that run again, the code gets {}; if it then begins something or ends, they get their failures \
-             instead, but if it gives them up silently, they still run",
+            "beside the steps that run again, the code gets {}; if it then begins something, ends, or answers an event with a \
+             custom status, they get their failures instead, but if it gives them up silently, they still run",
             names(&plan.arrivals)
         ));
     }

@@ -4,14 +4,15 @@ use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
 use super::advice::{self, Attempt};
+use crate::api::instances::keyed_requests::with_key;
 use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
-use crate::engine::command::{Feature, RepairOptions, Restart, Start};
+use crate::engine::command::{Feature, RepairOptions, RequestKey, Restart, Start};
 use crate::engine::functions::SOURCE_TAG;
 use crate::engine::read::GetState;
 use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
 use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
-use crate::engine::{Command, HubId, InstanceKey, Reply};
+use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 
 impl HubView {
     /// Only the refusal of the preview is set.
@@ -76,6 +77,47 @@ impl Api {
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
         }
+    }
+
+    /// Proposes a start. If it replaces an orchestration, no relative may have an unfinished compensation.
+    ///
+    /// A parent has given up on a child whose refund has failed. Functions and Java restart that parent with an ordinary start, which
+    /// would pay again. Most starts replace nothing, so the node asks the family only after the engine has found one.
+    pub(crate) async fn submit_start(
+        &self,
+        start: Start,
+        key: Option<RequestKey>,
+    ) -> Result<CommandResult, Status> {
+        let (hub, id) = (start.hub, start.request.instance_id.clone());
+        let submit =
+            |start, key| self.submit(hub, &id, with_key(hub, &id, Command::Start(start), key));
+        if self.has_obstacles(hub) && self.supports(Feature::CompensationsFirst) {
+            let answer =
+                submit(Start { checks_family: true, ..start.clone() }, key.clone()).await?;
+            if !matches!(answer, Err(Rejection::UncheckedFamily { .. })) {
+                return Ok(answer);
+            }
+            Box::pin(self.check_replaced_family(hub, &id)).await?;
+        }
+        submit(start, key).await
+    }
+
+    async fn check_replaced_family(&self, hub: HubId, id: &str) -> Result<(), Status> {
+        // Like a copy, the new run need not meet the old children, so only their compensations count.
+        let preview = match self.check_restart(hub, id, true, false).await {
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
+            preview => preview?,
+        };
+        let is_unfinished = |it: &Obstacle| {
+            matches!(it.reason, SkipReason::DueCompensation | SkipReason::UndoneAncestor)
+        };
+        let Some(Obstacle { instance, .. }) = Obstacle::of(&preview).filter(is_unfinished) else {
+            return Ok(());
+        };
+        Err(ErrorReason::InstanceExists.error(format!(
+            "orchestration instance already exists: {id}; the compensation of its relative {instance} has not completed, so a new \
+             start could repeat a step that is still in effect; finish it with `durahub instance repair`, or waive it, and then start again"
+        )))
     }
 
     /// Applies the rules of a restart to a start that repeats a handler, or that copies an instance.

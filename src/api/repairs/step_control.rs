@@ -16,7 +16,7 @@ use crate::api::model::{
 };
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, StepControl, StepResult, TaskId};
+use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
 use crate::engine::read::{FindQueuedEvents, QueuedEvent};
 use crate::engine::repair::GetNextAttempts;
 use crate::input::choice::{deserialize_by_name, one_of};
@@ -25,8 +25,13 @@ use crate::input::payload;
 /// Maximum size of the message with which an operator fails a step, in bytes.
 const ERROR_BYTES: usize = 4096;
 
+const QUEUED_EVENT_NOTE: &str =
+    "the event and its data are deleted for good, and its sender is not told";
+const STORED_EVENT_NOTE: &str = "no worker gets the event any more, and its sender is not told; if the code has already used it for a step, \
+     the history no longer replays, and only a reset helps";
+
 /// A change of an open step. `resend`, `complete` and `fail` are for activities, `fire` is for timers, and `drop` is for external
-/// events that are still queued.
+/// events that are still queued, or that hold or have failed their instance.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepAction {
@@ -120,8 +125,8 @@ struct CheckedStep {
     retry_note: Option<String>,
     /// Set if the activity has outlived its execution.
     unawaited: Option<TaskId>,
-    /// For a queued event: the field of the command.
-    event_hash: u64,
+    /// Set for the action `drop`.
+    event: Option<QueuedEvent>,
 }
 
 fn revision_of(event_hash: u64) -> String {
@@ -194,27 +199,34 @@ impl HubView {
         Err(Status::failed_precondition(format!("{} {problem}", run.instance_id())))
     }
 
-    /// Returns the one queued event that `text` means. The steps of `run` may lack it, because they end after 250 such events.
+    /// Returns the one event that `text` means, and that can be dropped. The steps of `run` may lack it, because they end after 250 such events.
     async fn find_queued_event(&self, run: &Execution, text: &str) -> Result<QueuedEvent, Status> {
         let id = run.instance_id();
-        let query =
-            FindQueuedEvents { at: InstanceKey::new(self.id, id), wanted: step_ref("step", text)? };
+        let query = FindQueuedEvents {
+            at: InstanceKey::new(self.id, id),
+            wanted: step_ref("step", text)?,
+            includes_stored: self.api.supports(Feature::DroppedEvents),
+        };
         let found = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
         let problem = match &found.events[..] {
             [] if run.status.has_ended() => {
                 "has ended; a reset with --drop-event leaves a kept event out".to_owned()
             }
             [] => format!(
-                "has no queued event as its step {}; list its steps; only a reset drops an event that is in the history",
+                "has no queued event as its step {}; list its steps; an event in the history can be dropped only while the instance is held or has failed",
                 excerpt(text)
             ),
             [event] if event.is_in_backlog => format!(
                 "has step {} in its backlog, where it holds nothing up; drop it when the earlier events have arrived",
                 event.number
             ),
+            [event] if event.is_answered => format!(
+                "has answered the event of step {} with a further step, so only a reset with --drop-event drops it",
+                event.number
+            ),
             [event] => return Ok(event.clone()),
             [a, b, ..] => format!(
-                "has several queued events with this name, such as {} and {}; pass a number",
+                "has several events with this name, such as {} and {}; pass a number",
                 a.number, b.number
             ),
         };
@@ -255,7 +267,8 @@ impl HubView {
             );
         }
         if action == StepAction::Drop {
-            let QueuedEvent { number, hash, .. } = self.find_queued_event(&run, step).await?;
+            let event = self.find_queued_event(&run, step).await?;
+            let QueuedEvent { number, hash, .. } = event;
             if revision.as_ref().is_some_and(|it| *it != revision_of(hash)) {
                 return Err(ErrorReason::ChangedMeanwhile.error(format!(
                     "step {number} of {id} is another event than in the preview, which may be dropped already; list its steps"
@@ -266,7 +279,7 @@ impl HubView {
                 number,
                 retry_note: None,
                 unawaited: None,
-                event_hash: hash,
+                event: Some(event),
             });
         }
         let retried = self.next_attempts(&run).await?;
@@ -287,7 +300,7 @@ impl HubView {
                 "the step has failed, so the action applies to its next attempt; {advice}"
             ));
         }
-        Ok(CheckedStep { run, number: number as u32, retry_note, unawaited, event_hash: 0 })
+        Ok(CheckedStep { run, number: number as u32, retry_note, unawaited, event: None })
     }
 
     /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
@@ -297,10 +310,15 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<RepairPreview, Status> {
-        let CheckedStep { run, number, retry_note, unawaited, event_hash } =
+        let CheckedStep { run, number, retry_note, unawaited, event } =
             self.check_step(id, step, request).await?;
         let mut preview = RepairPreview::default();
-        if run.status == InstanceStatus::Failed && unawaited.is_none() {
+        if let Some(event) = event {
+            preview.revision = revision_of(event.hash);
+            preview.warnings.push(
+                if event.is_stored { STORED_EVENT_NOTE } else { QUEUED_EVENT_NOTE }.to_owned(),
+            );
+        } else if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let options = RepairOptions { repeat_failed: true, ..Default::default() };
             preview = self.preview(id, None, &options).await?;
             preview
@@ -313,12 +331,6 @@ impl HubView {
             );
         } else if let Some(note) = retry_note {
             preview.warnings.push(note);
-        } else if request.action == StepAction::Drop {
-            preview.revision = revision_of(event_hash);
-            preview.warnings.push(
-                "the event and its data are deleted for good, and its sender is not told"
-                    .to_owned(),
-            );
         } else if request.action != StepAction::Fire {
             preview.warnings.push("a worker that is executing the activity is not stopped, so that attempt can still take effect".to_owned());
         }
@@ -336,7 +348,7 @@ impl Api {
         step: &str,
         request: StepRequest,
     ) -> Result<own::ControlStepResponse, Status> {
-        let CheckedStep { run, number, retry_note, unawaited, event_hash } =
+        let CheckedStep { run, number, retry_note, unawaited, event } =
             hub.check_step(id, step, &request).await?;
         let retry_warning = request.retry_warning();
         let StepRequest { action, result, error, no_retry, .. } = request;
@@ -346,7 +358,7 @@ impl Api {
             is_next_attempt: retry_note.is_some(),
             notes: retry_note.into_iter().chain(retry_warning).collect(),
         };
-        if run.status == InstanceStatus::Failed && unawaited.is_none() {
+        if run.status == InstanceStatus::Failed && unawaited.is_none() && event.is_none() {
             let request = RepairRequest {
                 options: command::RepairOptions { repeats_failed: true, ..Default::default() },
                 token: Some(format!("{}-{}", run.event_count, run.execution_id)),
@@ -373,7 +385,7 @@ impl Api {
             result,
             failure,
             unawaited,
-            event_hash,
+            event_hash: event.map_or(0, |it| it.hash),
         };
         self.propose_step_control(command).await.map(|()| response)
     }

@@ -162,7 +162,7 @@ fn explain_idle(preview: &RepairReport, is_idempotent: bool) -> Result<(), Failu
     let advice = if preview.has(Treatment::IsUndone) {
         "; add --start-over"
     } else if preview.has(Treatment::Stays) {
-        "; after a termination by mistake, use `durahub instance reset --to-end`"
+        "; if one was terminated by mistake, use `durahub instance reset --to-end` with its id"
     } else {
         ""
     };

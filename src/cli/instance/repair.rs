@@ -81,7 +81,7 @@ enum StepAction {
     Fail,
     /// Fire the timer now.
     Fire,
-    /// Delete an external event that is still queued, for example one whose wrong data holds the instance.
+    /// Delete an external event that is still queued, or one in the history whose wrong data holds or has failed the instance.
     Drop,
 }
 
@@ -112,6 +112,7 @@ fn step_row(step: &Step) -> [String; 6] {
         match step.state {
             _ if step.is_dropped => "dropped".to_owned(),
             _ if step.is_unawaited => "open, not awaited".to_owned(),
+            StepState::TooLate => "too late".to_owned(),
             StepState::Unneeded if has_result => "result unused".to_owned(),
             // The server cannot see whether the orchestrator has read the event.
             StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),

@@ -24,6 +24,7 @@ use bytes::Bytes;
 use durahub_cluster::Error;
 use durahub_proto::wire;
 use durahub_proto::wire::operation_result::ResultType;
+use durahub_proto::wire::orchestrator_action::OrchestratorActionType;
 
 use crate::dispatch::dispatcher::Dispatcher;
 use crate::dispatch::gathering;
@@ -33,7 +34,7 @@ use crate::dispatch::queue::{
 };
 use crate::dispatch::reporting::task_queue_tag::TaskQueueTag;
 use crate::dispatch::reporting::unknown_names::UnknownNames;
-use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn};
+use crate::engine::command::{CompleteActivity, CompleteBatch, CompleteTurn, Feature};
 use crate::engine::repair::ends_generation;
 use crate::engine::{
     Command, CommandResult, EndedRuns, HubId, InstanceKey, Rejection, Reply, decode_answer,
@@ -217,6 +218,7 @@ impl CompletionHandler {
             return Box::pin(self.fail_item(guard, reason)).await;
         }
         let command = Command::CompleteTurn(CompleteTurn {
+            message_bytes: self.message_bytes(&target, &response.actions),
             turn,
             actions: response.actions,
             reports_ends: response.reports_ends,
@@ -279,10 +281,37 @@ impl CompletionHandler {
             run_micros,
             time: None,
             retry_for,
+            task_id: self.supports(&target, Feature::LateArrivals).then_some(activity.task_id),
         });
         self.commit(guard, command).await?;
         self.dispatcher.limiter.free_lost_permit(hub, &target.key);
         Ok(())
+    }
+
+    /// Returns the value of [`CompleteTurn::message_bytes`]. It is 0 if the leader no longer knows the worker.
+    fn message_bytes(
+        &self,
+        target: &CompletionTarget,
+        actions: &[wire::OrchestratorAction],
+    ) -> u64 {
+        let is_timer = |it: &wire::OrchestratorAction| {
+            matches!(it.orchestrator_action_type, Some(OrchestratorActionType::CreateTimer(_)))
+        };
+        if !actions.iter().any(is_timer) || !self.supports(target, Feature::SentSizes) {
+            return 0;
+        }
+        let format = self
+            .dispatcher
+            .queues
+            .with_hub(target.hub, |hub| hub.format_of_lease(&target.key, target.lease));
+        let limits = self.policy.get().limits;
+        format
+            .filter(|it| !it.streams_history)
+            .map_or(0, |it| limits.send_limit(it.receive_bytes, self.dispatcher.item_bytes) as u64)
+    }
+
+    fn supports(&self, target: &CompletionTarget, feature: Feature) -> bool {
+        self.of(target.hub, target.key.instance()).supports(feature)
     }
 
     /// Returns the time for which a worker has had an item, in microseconds. With this time, the dashboard can tell

@@ -4,6 +4,7 @@ use durahub_proto::wire;
 
 use super::completion_parts::CompletionParts;
 use super::leases::{Afterwards, Lease, ResultState, TokenUse, UNKNOWN_OUTCOME_LEASE, WorkerState};
+use super::streams::ItemFormat;
 use super::streams::NO_STREAM;
 use super::token::LeasedWork;
 use super::{HubQueue, KeptTurn, LeaseId, StoreResult, StreamId, WorkKey, WorkKind};
@@ -99,6 +100,11 @@ impl HubQueue {
         if let Some(stream) = stream.filter(|it| it.format.streams_history) {
             self.sessions.add(key, stream.id, turn, self.now.uptime);
         }
+    }
+
+    /// Returns the format of the worker that has the lease `id`.
+    pub(crate) fn format_of_lease(&self, key: &WorkKey, id: LeaseId) -> Option<ItemFormat> {
+        Some(self.streams.get(self.leases.find(key, id)?.stream)?.format)
     }
 
     /// Keeps a failed run out of the run times.

@@ -98,6 +98,7 @@ impl Plan<'_> {
             return;
         }
         if record.phase() == Phase::Active {
+            self.postpone_verdict(&mut record);
             self.drop_unawaited(at, &mut record);
             self.stop_activities(at, record.generation());
         }

@@ -7,6 +7,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use crate::command::Feature;
 use crate::decide::Plan;
 use crate::event::failure;
+use crate::rerun::Clearance;
 use crate::runs::EndedRuns;
 use crate::state::Successor::{NextRun, RepeatedChild, Replacement};
 use crate::state::tables::TIMERS;
@@ -23,6 +24,8 @@ pub(crate) enum Ending<'a> {
         time: i64,
         /// The children that the last turn has started. They have no rows yet.
         new_children: &'a [(ActionKey, ChildRecord)],
+        /// Whether a timer has fired in the last turn, and may have won a race against the open activities.
+        follows_timer: bool,
     },
     ContinueAsNew,
     /// A rewind, a reset, or the repair of a family.
@@ -38,10 +41,11 @@ impl Plan<'_> {
         at: &InstanceKey,
         existing: Option<InstanceRecord>,
         successor: Successor,
+        clearance: Clearance,
     ) -> EarlierExecutions {
         let Some(mut old) = existing else { return EarlierExecutions::default() };
         self.end_generation(at, &mut old, &Ending::Successor(successor));
-        old.into_executions_for(successor)
+        old.into_executions_for(successor, clearance)
     }
 
     /// Ends a generation. After a result, the caller must write `record`. Otherwise it must begin the next generation.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
+use super::waiting_parent::forbid_retry;
 use crate::command::Feature;
 use crate::decide::Plan;
 use crate::decide::instances::start::hash_seed;
@@ -189,7 +190,7 @@ impl Plan<'_> {
         self.send(
             at.hub,
             handled,
-            MessageBody::HandlerChanged(HandlerMessage { handler, child: None }),
+            MessageBody::HandlerChanged(HandlerMessage { handler, ..Default::default() }),
         );
         let leaves_compensation_due =
             status == OrchestrationStatus::Terminated && self.is_compensation(at, record);
@@ -211,10 +212,10 @@ pub(crate) fn receive_handler_status(
     at: &InstanceKey,
     message: HandlerMessage,
 ) {
-    let HandlerMessage { mut handler, child } = message;
+    let HandlerMessage { mut handler, child, is_stopped } = message;
     let Some(mut record) = read::head(plan.view, at) else { return };
     if let Some(link) = child {
-        return update_child(plan, at, record, link, handler);
+        return update_child(plan, at, record, link, handler, is_stopped);
     }
     let Some(known) = record.handler().filter(|known| is_news(known, &handler)) else {
         return;
@@ -224,7 +225,9 @@ pub(crate) fn receive_handler_status(
     handler.has_begun_step |= known.has_begun_step;
     handler.is_waived |= known.is_waived;
     if let Some(parent) = record.parent_ref() {
-        let message = HandlerMessage { handler: handler.clone(), child: Some(parent.link) };
+        let is_stopped = plan.is_stopped_late(&record);
+        let message =
+            HandlerMessage { handler: handler.clone(), child: Some(parent.link), is_stopped };
         plan.send(at.hub, parent.instance, MessageBody::HandlerChanged(message));
     }
     record.update_handler(handler);
@@ -238,6 +241,7 @@ fn update_child(
     mut record: InstanceRecord,
     link: ChildRef,
     handler: HandlerRef,
+    is_stopped: bool,
 ) {
     // A repair moves the record of a child to the new generation, but keeps its number.
     let item = ChildRef { generation: record.generation(), ..link }.item(at.clone());
@@ -250,7 +254,10 @@ fn update_child(
         plan.write(at, record.clone());
     }
     *known = handler;
-    plan.release_if_settled(at, &mut record, &mut child);
+    if is_stopped && !child.handler().is_some_and(HandlerRef::is_due) {
+        child.held_failure.iter_mut().for_each(|failure| forbid_retry(failure));
+    }
+    plan.release_if_settled(&item, &mut record, &mut child);
     plan.push(Event::ChildWritten { item, child });
 }
 

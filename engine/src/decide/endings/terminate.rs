@@ -18,7 +18,7 @@ use crate::command::{Feature, ForceTerminate, Terminate};
 use crate::decide::Plan;
 use crate::decide::instances::actions::{GenerationEnd, SortedActions};
 use crate::decide::instances::turn::TurnCommit;
-use crate::event::{NO_ID, event_type};
+use crate::event::{EarlyEnd, NO_ID, event_type};
 use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::message::TerminateMessage;
@@ -120,7 +120,7 @@ fn terminate_or_cancel(
     {
         record.join_compensation_of(&request.undone_with);
     }
-    plan.store_late_stop(&mut record, cancel.as_ref());
+    plan.store_late_stop(&mut record, cancel.as_ref(), from.is_some());
     if record.is_terminal() {
         plan.drop_unawaited(at, &mut record);
     } else {
@@ -182,7 +182,7 @@ fn request_termination(
     record.begin_terminating();
     if !read::retried_tasks(plan.view, at, &record).is_empty() {
         let next = record.next_number();
-        plan.end_retries(at, &mut record, next);
+        plan.end_retries(at, &mut record, next, EarlyEnd::Termination);
     }
     // The worker must receive the suspension before the termination. Otherwise the worker would process events that
     // have to wait for the resume (R4.70).
@@ -195,14 +195,20 @@ fn request_termination(
 
 impl Plan<'_> {
     /// Notes a cancellation, or without `cancel` a termination, if a failure has come first. The caller must write `record`.
-    fn store_late_stop(&self, record: &mut InstanceRecord, cancel: Option<&CancelRequest>) {
+    fn store_late_stop(
+        &self,
+        record: &mut InstanceRecord,
+        cancel: Option<&CancelRequest>,
+        is_from_parent: bool,
+    ) {
         let is_cancellation = cancel.is_some_and(|it| !it.is_deadline);
+        let is_from_ancestor = is_from_parent && cancel.is_none() && self.has(Feature::FinalStops);
         let is_wanted = cancel.is_none_or(|it| !it.follows_failure);
         if is_wanted
             && !self.predates(Feature::LateRequests)
             && record.takes_late_stop(is_cancellation)
         {
-            record.stop_late(LateStop { time: self.stamp.now, is_cancellation });
+            record.stop_late(LateStop { time: self.stamp.now, is_cancellation, is_from_ancestor });
         }
     }
 

@@ -1,6 +1,8 @@
 //! The activities that are open when their orchestration completes or continues as new, such as a mail that it has not awaited.
 //!
 //! The leader reads from the settings of the task hub whether they still run, and says so in `CompleteTurn`. Their results go nowhere.
+//!
+//! An order that completes in the turn of a timer may have given up its charge, so that turn always drops the older activities.
 
 use durahub_proto::wire::OrchestrationStatus::{Completed, Terminated};
 
@@ -35,7 +37,9 @@ impl Plan<'_> {
                     self.drop_unawaited(at, record);
                 }
             }
-            Ending::Result { .. } if record.keeps_activities() => self.drop_retried(at, record),
+            Ending::Result { follows_timer: false, .. } if record.keeps_activities() => {
+                self.drop_retried(at, record)
+            }
             Ending::ContinueAsNew if record.keeps_activities() => {
                 self.drop_retried(at, record);
                 return self.carry_activities(at, record, lasting());
@@ -98,6 +102,21 @@ impl Plan<'_> {
         if record.unawaited().is_some_and(|it| it.carried > 0 && it.since <= item.generation) {
             record.unawaited_mut().carried -= 1;
             self.push(Event::InstanceWritten { at: item.at.clone(), record: Box::new(record) });
+        }
+    }
+
+    /// Handles the result of an activity that a completion has dropped. A worker had it, so it no longer counts as dropped.
+    pub(crate) fn note_run_of_dropped(
+        &mut self,
+        at: &InstanceKey,
+        mut record: InstanceRecord,
+        task_id: i32,
+    ) {
+        if record.unawaited().is_some_and(|it| it.dropped.contains(&task_id)) {
+            let unawaited = record.unawaited_mut();
+            unawaited.dropped.retain(|it| *it != task_id);
+            unawaited.dropped_count = unawaited.dropped_count.saturating_sub(1);
+            self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
     }
 

@@ -3,14 +3,18 @@
 //! A payout has paid and then failed, and so has its refund. If the parent heard of that now, its retry policy would pay again, under
 //! whatever id its SDK generates. So the parent stores the failure in its record of the child, and its code waits.
 //!
-//! A parent that no longer runs its code cannot retry, and its own compensation must start. So it does not wait.
+//! A parent that no longer runs its code cannot retry, and its own compensation must start. So it does not wait. If a reset lets its code
+//! go on, it waits again (`Rewrite::await_compensations`).
+//!
+//! An operator can ask that the payout starts over after its refund. The parent then sends this plan instead of getting the failure.
 
 use durahub_proto::wire::TaskFailureDetails;
 
-use crate::command::Feature;
+use crate::command::{Feature, PlannedChild, RepairOptions, RepairWay};
 use crate::decide::Plan;
 use crate::decide::instances::children::answer;
-use crate::state::message::{ChildRef, MessageBody};
+use crate::decide::instances::outgoing::start_child;
+use crate::state::message::{ChildRef, MessageBody, RewindMessage};
 use crate::state::tables::CHILDREN;
 use crate::state::{ActionKey, ChildRecord, HandlerRef, InstanceKey, InstanceRecord, Phase};
 use crate::{Event, read};
@@ -19,31 +23,84 @@ impl Plan<'_> {
     /// Gives a parent the failure of a child, now or later. `child` must have its report, and the caller must write it.
     pub(crate) fn receive_child_failure(
         &mut self,
-        at: &InstanceKey,
+        item: &ActionKey,
         record: &mut InstanceRecord,
         child: &mut ChildRecord,
         failure: TaskFailureDetails,
     ) {
         if !self.predates(Feature::AwaitedCompensations) {
             child.held_failure = Some(Box::new(failure));
-            self.release_if_settled(at, record, child);
+            self.release_if_settled(item, record, child);
         } else {
-            self.add_event(at, record, answer(child.task_id, None, Some(failure)));
+            self.add_event(&item.at, record, answer(child.task_id, None, Some(failure)));
         }
     }
 
     /// Passes a held failure on, unless the parent must still wait. The caller must write `child`.
     pub(crate) fn release_if_settled(
         &mut self,
-        at: &InstanceKey,
+        item: &ActionKey,
         record: &mut InstanceRecord,
         child: &mut ChildRecord,
     ) {
-        let must_wait =
-            record.phase() == Phase::Active && child.handler().is_some_and(HandlerRef::is_due);
-        if !must_wait && !record.is_terminal() {
-            self.release(at, record, child);
+        // The turn of a termination goes into the history, and a reset can keep its beginning.
+        let may_run_code = record.phase() == Phase::Active
+            || (record.is_terminating() && self.has(Feature::CompensationsFirst));
+        let must_wait = may_run_code && child.handler().is_some_and(HandlerRef::is_due);
+        if !must_wait && !record.is_terminal() && !self.start_child_over(item, record, child) {
+            self.release(&item.at, record, child);
         }
+    }
+
+    /// Stores the plans of the children that start over after their compensations. An empty plan removes an earlier one.
+    pub(crate) fn await_start_over(
+        &mut self,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+        children: Vec<PlannedChild>,
+    ) {
+        for PlannedChild { number, plan } in children {
+            let item = ActionKey { at: at.clone(), generation: record.generation(), number };
+            if let Some(child) = CHILDREN.get(self.view, &item).filter(ChildRecord::is_open) {
+                let start_over = (plan.way() == RepairWay::StartOver).then(|| Box::new(plan));
+                self.push(Event::ChildWritten { item, child: ChildRecord { start_over, ..child } });
+            }
+        }
+    }
+
+    /// Sends a compensated child its stored plan, unless the code may have given it up. Returns whether it did.
+    ///
+    /// If the gate refuses, the child gives its failure again.
+    fn start_child_over(
+        &mut self,
+        item: &ActionKey,
+        record: &InstanceRecord,
+        child: &mut ChildRecord,
+    ) -> bool {
+        let is_awaited =
+            record.phase() == Phase::Active && record.retries().allow(item.number, child.task_id);
+        let Some(plan) =
+            child.start_over.take_if(|_| child.held_failure.is_some()).filter(|_| is_awaited)
+        else {
+            return false;
+        };
+        let link = ChildRef::of(item);
+        child.deferred = Some(Box::new(RewindMessage {
+            start: start_child(self, &item.at, record, child.task_id, link, Default::default()),
+            previous_link: child.link(item),
+            options: Some(RepairOptions { has_repair_turn: true, ..Default::default() }),
+            plan: Some(plan),
+            failure: child.held_failure.take(),
+            ..Default::default()
+        }));
+        (child.has_result, child.report) = (false, None);
+        self.send_deferred_message(item, child);
+        true
+    }
+
+    /// Whether the parent of `record` must hear that a client has stopped it since its failure.
+    pub(crate) fn is_stopped_late(&self, record: &InstanceRecord) -> bool {
+        record.late_stop().is_some() && self.has(Feature::FinalStops)
     }
 
     /// Passes all held failures on, because the code of the parent runs no more.
@@ -60,16 +117,9 @@ impl Plan<'_> {
 
     fn release(&mut self, at: &InstanceKey, record: &mut InstanceRecord, child: &mut ChildRecord) {
         let Some(mut failure) = child.held_failure.take().map(|it| *it) else { return };
-        // The person may have kept the payment. DTFx ignores the mark in a failure that has the properties of the provider.
+        // The person may have kept the payment.
         if child.handler().is_some_and(|it| it.undoes && it.is_waived) {
-            let TaskFailureDetails { error_type, error_message, stack_trace, .. } = failure;
-            failure = TaskFailureDetails {
-                error_type,
-                error_message,
-                stack_trace,
-                is_non_retriable: true,
-                ..Default::default()
-            };
+            forbid_retry(&mut failure);
         }
         self.add_event(at, record, answer(child.task_id, None, Some(failure)));
     }
@@ -82,6 +132,18 @@ impl Plan<'_> {
             self.send(at.hub, parent.instance, MessageBody::ChildContinues(parent.link));
         }
     }
+}
+
+/// Marks a failure as not retriable. DTFx ignores this mark in a failure that has the properties of the provider, so they go.
+pub(crate) fn forbid_retry(failure: &mut TaskFailureDetails) {
+    let TaskFailureDetails { error_type, error_message, stack_trace, .. } = std::mem::take(failure);
+    *failure = TaskFailureDetails {
+        error_type,
+        error_message,
+        stack_trace,
+        is_non_retriable: true,
+        ..Default::default()
+    };
 }
 
 /// Forgets the held failure of a child that runs again.

@@ -90,7 +90,7 @@ impl Plan<'_> {
             is_waived: true,
             ..Default::default()
         };
-        let message = HandlerMessage { handler, child: None };
+        let message = HandlerMessage { handler, ..Default::default() };
         self.send(at.hub, handled, MessageBody::HandlerChanged(message));
     }
 }

@@ -10,12 +10,14 @@ use crate::command::{CompleteActivity, RecordLostDelivery, TaskId};
 use crate::decide::Plan;
 use crate::event::{EventExtension, activity_result};
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::state::{ActionKey, InstanceKey, TaskRecord};
+use crate::state::{ActionKey, InstanceKey, Phase, TaskRecord};
 use crate::{EndedRuns, Event, read};
 
 pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) -> CommandResult {
     let item = command.task.key();
-    let task = read::task(plan.view, &item).ok_or(Rejection::TaskNotOpen)?;
+    let Some(task) = read::task(plan.view, &item) else {
+        return keep_late_result(plan, &item, &command).ok_or(Rejection::TaskNotOpen);
+    };
     let (at, generation) = (item.at.clone(), item.generation);
     if task.is_carried {
         plan.close_carried(&item);
@@ -37,6 +39,25 @@ pub(crate) fn complete_activity(plan: &mut Plan<'_>, command: CompleteActivity) 
     }
     plan.emit(EndedRuns::of_activity(at, task.name, command.run_micros, command.failure.as_ref()));
     Ok(Reply::Done)
+}
+
+/// Handles the result of an activity that the end of its orchestration has closed while a worker had it.
+///
+/// `reserve` fails an order, and then `charge` succeeds. The order keeps this result, so that no repair charges again. A failure is
+/// not kept, because a repair may repeat that step. If the step has a result already, a repair ignores the second one.
+fn keep_late_result(
+    plan: &mut Plan<'_>,
+    item: &ActionKey,
+    command: &CompleteActivity,
+) -> Option<Reply> {
+    let task_id = command.task_id?;
+    let record = read::head(plan.view, &item.at).filter(|it| it.generation() == item.generation)?;
+    if record.phase() == Phase::Completed {
+        plan.note_run_of_dropped(&item.at, record, task_id);
+    } else if record.kept().keeps_results() && command.failure.is_none() {
+        plan.receive_result(&item.at, record, command.event(task_id, 0, plan.stamp.now));
+    }
+    plan.has_events().then_some(Reply::Done)
 }
 
 pub(crate) fn record_lost_delivery(

@@ -6,6 +6,9 @@
 //! So a generation takes only [`EVENT_BYTES`] at once. Further events arrive in portions while no step is open. The engine
 //! cannot see whether the orchestrator also waits for an event during a step, so a timer limits this wait.
 //!
+//! An open timer often limits the wait for an event, so events do not wait for it. But the orchestrator may also sleep. So while
+//! a timer is open, no event arrives that would make the turns too large for their worker.
+//!
 //! The numbers in this file decide the results of stored commands. Other numbers need a new [`Feature`].
 
 use std::collections::BTreeMap;
@@ -76,17 +79,9 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         old: &Backlog,
     ) {
-        let Backlog { events, bytes, first_timer, .. } = *old;
-        if first_timer > 0 {
-            INBOX.with(at).from((at, first_timer)).visit(
-                self.view,
-                |(at, position), Raw(event)| {
-                    if is_fired_timer(&event) {
-                        self.push(Event::EventTaken { at, position });
-                    }
-                    ControlFlow::Continue(())
-                },
-            );
+        let Backlog { events, bytes, .. } = *old;
+        for (position, _) in fired_timers(self.view, at, old) {
+            self.push(Event::EventTaken { at: at.clone(), position });
         }
         record.events_mut().arrived(events);
         if record.events().unprocessed() > 0 {
@@ -162,7 +157,11 @@ impl Plan<'_> {
             || !has_open_step(rows, at, record, backlog.first_step)
         {
             let portion = PORTION_BYTES.max(record.events().bytes() / PORTION_DIVISOR);
-            self.deliver_portion(rows, at, record, backlog, portion);
+            match room_beside_timer(rows, at, record, backlog, portion).filter(|_| !is_due) {
+                None => self.deliver_portion(rows, at, record, backlog, portion),
+                Some(0) => self.deliver_timers(rows, at, record, backlog),
+                Some(room) => self.deliver_portion(rows, at, record, backlog, room),
+            }
         } else if !TIMERS.contains(rows, &item) {
             let pause = if backlog.has_waited { LATER_PAUSE } else { FIRST_PAUSE };
             let timer = TimerRecord {
@@ -173,6 +172,20 @@ impl Plan<'_> {
                 ..Default::default()
             };
             self.store_timer(item, timer);
+        }
+    }
+
+    /// Lets the fired timers overtake the events for which the history has no room.
+    fn deliver_timers(
+        &mut self,
+        rows: &dyn View,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        backlog: &Backlog,
+    ) {
+        for (position, event) in fired_timers(rows, at, backlog) {
+            self.push(Event::EventTaken { at: at.clone(), position });
+            self.add_before_backlog(at, record, event);
         }
     }
 
@@ -210,6 +223,44 @@ impl Plan<'_> {
             self.push(Event::TimerCleared { item, due: timer.due });
         }
     }
+}
+
+/// Returns the part of the next `portion` that may arrive, if the rest must wait for a timer. 0 if the first event must wait.
+fn room_beside_timer(
+    rows: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    backlog: &Backlog,
+    portion: u64,
+) -> Option<u64> {
+    if record.message_bytes() == 0 {
+        return None;
+    }
+    let history = record.history();
+    let used = history.sent_bytes() + u64::from(history.events()) * read::EVENT_OVERHEAD;
+    // The last portion is left for the results of the next steps.
+    let room = record.message_bytes().saturating_sub(used + PORTION_BYTES);
+    let (_, Raw(first)) = INBOX.with(at).after(Some((at, Position::BEFORE_BACKLOG))).first(rows)?;
+    let first = first.len() as u64;
+    if portion.max(first) <= room {
+        return None;
+    }
+    let timers = ActionKey { at: at.clone(), generation: record.generation(), number: 0 };
+    let has_timer = has_row(rows, &TIMERS, &timers, |timer| timer.kind() == TimerKind::Timer)
+        || !fired_timers(rows, at, backlog).is_empty();
+    has_timer.then_some(if first <= room { room } else { 0 })
+}
+
+/// Returns the timers that have fired behind the events of a backlog.
+fn fired_timers(rows: &dyn View, at: &InstanceKey, backlog: &Backlog) -> Vec<(Position, Bytes)> {
+    let mut timers = Vec::new();
+    if backlog.first_timer > 0 {
+        INBOX.with(at).from((at, backlog.first_timer)).visit(rows, |(_, position), Raw(event)| {
+            timers.extend(is_fired_timer(&event).then_some((position, event)));
+            ControlFlow::Continue(())
+        });
+    }
+    timers
 }
 
 fn pause_timer(at: &InstanceKey, record: &InstanceRecord) -> ActionKey {
@@ -272,7 +323,7 @@ pub(crate) fn can_arrive_at_once(history_bytes: u64, event_bytes: u64) -> bool {
 /// Whether the whole backlog can arrive during a step. An inherited one never does: it would fill the history in each
 /// generation, and leave no room for a large result.
 fn fits_completely(record: &InstanceRecord) -> bool {
-    let used = record.history().bytes().max(record.events().bytes());
+    let used = record.history().sent_bytes().max(record.events().bytes());
     record.events().backlog().is_none_or(|backlog| {
         let framing = u64::from(record.history().events() + backlog.events) * read::EVENT_OVERHEAD;
         let limit = match backlog {

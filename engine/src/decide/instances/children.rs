@@ -6,6 +6,7 @@ use durahub_proto::wire::{self, OrchestrationStatus, TaskFailureDetails};
 
 use crate::command::Feature;
 use crate::decide::Plan;
+use crate::decide::endings::waiting_parent::forbid_retry;
 use crate::event::{NO_ID, failure, history};
 use crate::report::Report;
 use crate::state::message::{ChildResultMessage, MessageBody, Parent, ParentRef, TerminateMessage};
@@ -32,7 +33,7 @@ pub(crate) fn receive_child_result(
 
     note_end(&mut record, &mut child, ended.report);
     match ended.failure {
-        Some(failure) => plan.receive_child_failure(at, &mut record, &mut child, failure),
+        Some(failure) => plan.receive_child_failure(&item, &mut record, &mut child, failure),
         None => plan.add_event(at, &mut record, answer(child.task_id, ended.result, None)),
     }
     if let Some(cancel) = record.open_cancel() {
@@ -111,7 +112,7 @@ impl Plan<'_> {
             return self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
         }
         // Two SDKs expect failure details for each child that did not complete (R4.39).
-        let details = failure_details.unwrap_or_else(|| {
+        let mut details = failure_details.unwrap_or_else(|| {
             let (kind, what) = match status {
                 OrchestrationStatus::Terminated => ("SubOrchestrationTerminated", "was terminated"),
                 _ => ("SubOrchestrationFailed", "failed and gave no details"),
@@ -120,6 +121,9 @@ impl Plan<'_> {
             let made_up = || format!("sub-orchestration {} {what}", at.instance);
             failure(kind, text.map_or_else(made_up, str::to_owned))
         });
+        if self.is_stopped_late(record) {
+            forbid_retry(&mut details);
+        }
         let ended =
             ChildResultMessage { link: parent.link, result: None, failure: Some(details), report };
         self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));

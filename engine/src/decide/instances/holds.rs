@@ -3,9 +3,10 @@
 //! A deploy makes a subscription throw a `KeyError`. Its events stay in the inbox, and the leader sends the same turn again and
 //! again. The first turn that a fixed worker commits ends the hold.
 
-use crate::command::{Feature, HoldTurn};
+use crate::command::{ControlStep, Feature, HoldTurn};
 use crate::decide::Plan;
-use crate::event::EventCategory;
+use crate::event::{EventCategory, orchestrator_started};
+use crate::repair::History;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{Hold, InstanceKey, InstanceRecord};
 use crate::{Effect, Event, read};
@@ -58,5 +59,36 @@ pub(crate) fn drop_event(
     if first_position.is_some() {
         plan.emit(Effect::turn_ready(at, record));
     }
+    Some(())
+}
+
+/// Hides an external event in the history from all later turns. Returns `None` if the command means no such event.
+///
+/// A wrong address arrives while an order reserves, so the SDK keeps it for later. The code reads it only after the charge, and
+/// throws. Without the event, the same history replays, and the order waits for an address again.
+pub(crate) fn drop_stored_event(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    command: &ControlStep,
+) -> Option<()> {
+    let mut record =
+        read::head(plan.view, at).filter(|it| it.generation() == command.generation)?;
+    let history = History::read(plan.view, at, &record);
+    let step = history.steps.get(command.step as usize)?;
+    if read::stored_event_hash(&history, &record, step)? != command.event_hash
+        || history.has_answered(step)
+    {
+        return None;
+    }
+    record.history_mut().event_dropped(step.first as u32);
+    if !record.is_terminal() {
+        // A new row makes a running turn stale, and a worker's cached orchestrator too.
+        record.advance_clock(plan.clock.max(record.clock().saturating_add(1)));
+        let started = orchestrator_started(record.clock());
+        plan.append(at, &mut record, vec![started]);
+        plan.emit(record.end_hold().map(|_| Effect::HoldEnded { at: at.clone() }));
+        plan.emit(Effect::turn_ready(at, &record));
+    }
+    plan.write(at, record);
     Some(())
 }

@@ -43,6 +43,7 @@ impl TurnCommit {
             parent_trace_context: trace,
             tags: action.tags,
         };
+        plan.count_input(&mut self.record, created.input.as_ref());
         let event = EventType::SubOrchestrationInstanceCreated(created.clone());
         self.appended.push(history(id, self.now, event));
         if let Some(problem) = self.child_id_problem(&instance) {
@@ -161,5 +162,6 @@ pub(crate) fn start_child(
         repaired_generations,
         ancestors,
         first_generation: first_generation.unwrap_or(0),
+        run_since: record.run_since(),
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! No retry may outlive the interest of the code, or a charge could succeed hours after its order was given up. The protocol
 //! does not say when the code has lost its interest. So the retries end with the generation, with a cancellation, and with a timer
-//! that may have won against the activity ([`super::timer_answers`]).
+//! or an event that may have won against the activity ([`super::lost_steps`]).
 
 use bytes::Bytes;
 
@@ -163,18 +163,24 @@ impl Plan<'_> {
         }
     }
 
-    /// Ends the retries of the activities with numbers below `next`, because of a timer or a termination. The caller must write `record`.
+    /// Ends the retries of the activities with numbers below `next`, because of `cause`. The caller must write `record`.
     ///
     /// An activity in its backoff gets its last failure now. An attempt that may be running still brings its own result: the code
     /// must not hear of a failure while the charge succeeds.
-    pub(crate) fn end_retries(&mut self, at: &InstanceKey, record: &mut InstanceRecord, next: u64) {
+    pub(crate) fn end_retries(
+        &mut self,
+        at: &InstanceKey,
+        record: &mut InstanceRecord,
+        next: u64,
+        cause: EarlyEnd,
+    ) {
         if next <= record.retries().ended_below() {
             return;
         }
         let mut retried = read::retried_tasks(self.view, at, record);
         retried.retain(|(item, task)| item.first_number() < next && !task.has_ended_retries());
         if !self.predates(Feature::ServerRetries) || !retried.is_empty() {
-            record.retries_mut().end_below(next);
+            record.retries_mut().end_below(next, cause == EarlyEnd::Event);
         }
         for (item, mut task) in retried {
             if read::is_in_backoff(self.view, &item, &task) {
@@ -202,7 +208,11 @@ impl Plan<'_> {
         if self.predates(Feature::TimerAnswers) {
             return failure;
         }
-        let cause = if record.is_terminating() { EarlyEnd::Termination } else { EarlyEnd::Timer };
+        let cause = match () {
+            () if record.is_terminating() => EarlyEnd::Termination,
+            () if record.retries().is_ended_by_event() => EarlyEnd::Event,
+            () => EarlyEnd::Timer,
+        };
         extended(&failure, EventExtension { early_end: cause.into(), ..Default::default() })
     }
 }

@@ -15,11 +15,12 @@ use crate::decide::Plan;
 use crate::decide::refusals::refusal;
 use crate::event::{EventCategory, NO_ID, history, start_of, with_start};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::{Clearance, Rerun};
 use crate::state::keys::Raw;
 use crate::state::tables::{KEPT_EVENTS, TASKS};
 use crate::state::{
-    Backlog, InstanceKey, InstanceRecord, KeyRecord, Origin, Phase, Position, Request, Rerun,
-    SkipReason, Suspension,
+    Backlog, InstanceKey, InstanceRecord, KeyRecord, Origin, Phase, Position, Request, SkipReason,
+    Suspension,
 };
 use crate::{Effect, Event, read};
 
@@ -62,20 +63,27 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
         (Some(start), Some(record)) if only_if_missing || !is_replaced(&record, &start) => {
             raise(plan, &at, record, event)?
         }
-        (_, Some(record)) if let Some(obstacle) = plan.obstacle(&at, &record, Rerun::NewStart) => {
-            return Err(match obstacle {
-                SkipReason::DueCompensation => {
-                    Rejection::UnfinishedCompensation { instance: at.instance }
-                }
-                _ => refusal(&at, record.phase()),
-            });
-        }
         // The id is new, or its last run has ended.
         (Some(start), ended) => {
+            let clearance = match (plan.gate(&at).pass(ended.as_ref(), Rerun::NewStart), &ended) {
+                (Ok(clearance), _) => clearance,
+                (Err(SkipReason::RunsOnce), Some(record)) => {
+                    return Err(refusal(&at, record.phase()));
+                }
+                (Err(_), _) => {
+                    return Err(Rejection::UnfinishedCompensation { instance: at.instance });
+                }
+            };
             has_started = true;
             dropped_events = ended.as_ref().map_or(0, |it| undelivered_events(plan, &at, it));
-            let mut record =
-                begin_run(plan, &at, ended, *start, Origin { start_hash, ..Default::default() });
+            let mut record = begin_run(
+                plan,
+                &at,
+                ended,
+                *start,
+                Origin { start_hash, ..Default::default() },
+                clearance,
+            );
             plan.add_to_inbox(&at, &mut record, event);
             plan.write(&at, record);
         }
@@ -101,11 +109,12 @@ fn begin_run(
     ended: Option<InstanceRecord>,
     start: wire::CreateInstanceRequest,
     origin: Origin,
+    clearance: Clearance,
 ) -> InstanceRecord {
     // The activities that the last turn has scheduled are still executed (R4.26).
     let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation())).rows(plan.view));
     let position = plan.next_position();
-    let record = next_run(plan, at, ended, start, origin, position);
+    let record = next_run(plan, at, ended, start, origin, position, clearance);
     for (item, task) in tasks.into_iter().flatten() {
         plan.push(Event::TaskOpened { item, task: Box::new(task) });
     }
@@ -146,6 +155,7 @@ fn raise(
 /// They stay in their rows, because an inbox can be larger than the memory of a command.
 pub(crate) struct NextRun {
     request: wire::CreateInstanceRequest,
+    clearance: Clearance,
     /// Position of the last event that the worker has received. `executionStarted` takes its place.
     received: Position,
     first_event: Position,
@@ -165,14 +175,13 @@ impl NextRun {
         record: &InstanceRecord,
         received: Position,
     ) -> Option<NextRun> {
-        if plan.obstacle(at, record, Rerun::NewStart).is_some() {
-            return None;
-        }
+        let clearance = plan.gate(at).pass(record, Rerun::NewStart).ok()?;
         let mut unseen = read::inbox_one_by_one(plan.view, at, Some(received));
         let (first_event, request) =
             unseen.find_map(|(position, event)| Some((position, start_of(&event)?)))?;
         Some(NextRun {
             request,
+            clearance,
             received,
             first_event,
             events: 0,
@@ -201,8 +210,15 @@ impl NextRun {
 
     pub(crate) fn start(self, plan: &mut Plan<'_>, at: &InstanceKey, completed: InstanceRecord) {
         plan.emit(Effect::InstanceChanged { at: at.clone(), status: completed.status() });
-        let mut record =
-            next_run(plan, at, Some(completed), self.request, Origin::default(), self.received);
+        let mut record = next_run(
+            plan,
+            at,
+            Some(completed),
+            self.request,
+            Origin::default(),
+            self.received,
+            self.clearance,
+        );
         let events = record.events_mut();
         events.arrived(self.events);
         if !plan.predates(Feature::Backlogs) {

@@ -4,6 +4,7 @@
 //! The check reads no additional rows, because the instance record contains all counters that it needs.
 
 use bytes::Bytes;
+use durahub_proto::Text;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use prost::Message as _;
 
@@ -116,6 +117,13 @@ pub(crate) struct IdLimit {
 }
 
 impl Plan<'_> {
+    /// Counts the input of an activity or a child, which the history stores, but no later turn carries.
+    pub(crate) fn count_input(&self, record: &mut InstanceRecord, input: Option<&Text>) {
+        if self.has(Feature::SentSizes) {
+            record.history_mut().count_inputs(input.map_or(0, Text::len) as u64);
+        }
+    }
+
     /// Returns the limit for the ids of orchestrations, from the fields of a command.
     pub(crate) fn id_limit(&self, length: u32, names_setting: bool) -> IdLimit {
         if self.predates(Feature::IdBytes) {

@@ -6,15 +6,17 @@ use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use crate::command::{Restart, Start};
+use crate::command::{Feature, Restart, Start};
 use crate::decide::Plan;
 use crate::decide::refusals::refusal;
 use crate::event::{START_ID, failure, history};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::{Clearance, Rerun};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
+use crate::state::tables::CHILDREN;
 use crate::state::{
-    EarlierExecutions, FORMAT, Identity, InstanceKey, InstanceRecord, NewGeneration, Origin,
-    Position, Request, Rerun, SkipReason, Successor, TimerKind, TimerRecord,
+    EarlierExecutions, FORMAT, Identity, InstanceKey, InstanceRecord, NewGeneration, Origin, Phase,
+    Position, Request, SkipReason, Successor, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Effect, read};
@@ -46,8 +48,8 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     let start_hash = command.value_hash;
     let is_repeated = !start_hash.is_empty()
         && existing.as_ref().is_some_and(|it| *it.start_hash() == start_hash);
-    let obstacle = existing.as_ref().and_then(|it| plan.obstacle(&at, it, Rerun::NewStart));
-    let runs_once = obstacle == Some(SkipReason::RunsOnce);
+    let clearance = plan.gate(&at).pass(existing.as_ref(), Rerun::NewStart);
+    let runs_once = matches!(clearance, Err(SkipReason::RunsOnce));
     let may_be_own = command.is_retry && existing.as_ref().is_some_and(|it| is_new(plan, it));
     match decide_reuse(request.orchestration_id_reuse_policy.as_ref(), existing.as_ref())? {
         ReuseDecision::Keep => return Ok(Reply::Started { instance: at.instance }),
@@ -62,20 +64,29 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
         Some(old) if old.is_terminating() && plan.needs_compensation(&at, old) => {
             return Err(Rejection::Compensating { instance: at.instance });
         }
-        // A restart from a Functions app is such a start.
-        _ if obstacle.is_some() => {
-            return Err(Rejection::UnfinishedCompensation { instance: at.instance });
-        }
         _ => {}
+    }
+    // A restart from a Functions app is such a start.
+    let Ok(clearance) = clearance else {
+        return Err(Rejection::UnfinishedCompensation { instance: at.instance });
+    };
+    if command.checks_family && existing.as_ref().is_some_and(|old| has_family(plan, &at, old)) {
+        return Err(Rejection::UncheckedFamily { instance: at.instance });
     }
     plan.after_accepted_termination(&at, existing, |plan, existing| {
         let origin = Origin { start_id, start_hash, ..Default::default() };
-        let earlier = plan.make_way_for(&at, existing, Successor::Replacement);
+        let earlier = plan.make_way_for(&at, existing, Successor::Replacement, clearance);
         let mut record = new_record(plan, &at, request, origin, earlier);
         plan.ask_handled_instance(&at, &mut record);
         plan.write(&at, record);
     });
     Ok(Reply::Started { instance: at.instance })
+}
+
+/// Whether a compensation of a relative can include the steps of an orchestration, or belongs to them.
+fn has_family(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    !record.undone_with().is_empty()
+        || !CHILDREN.with((at, record.generation())).is_empty(plan.view)
 }
 
 pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
@@ -88,11 +99,11 @@ pub(crate) fn restart(plan: &mut Plan<'_>, command: Restart) -> CommandResult {
         return Err(Rejection::NotEnded { instance: at.instance });
     }
     // The sender has checked the whole family, and explains each obstacle that it finds.
-    if plan.obstacle(&at, &record, Rerun::Restart).is_some() {
+    let Ok(clearance) = plan.gate(&at).pass(&record, Rerun::Restart) else {
         return Err(Rejection::InstanceChanged { instance: at.instance });
-    }
+    };
     let request = restart_request(plan, &at, &record);
-    create(plan, &at, Some(&record), request, None);
+    create(plan, &at, &record, request, None, clearance);
     Ok(Reply::Started { instance: at.instance })
 }
 
@@ -134,65 +145,90 @@ fn start_unless_active(
     existing: Option<InstanceRecord>,
     message: StartMessage,
 ) {
-    let StartMessage { request, parent, repaired_generations, ancestors, first_generation } =
-        message;
-    let was_started_by = |old: &InstanceRecord, generations: &[u64]| {
-        old.parent_instance() == parent.as_ref().map(Parent::instance)
-            && old.parent().is_some_and(|it| generations.contains(&it.link.generation))
-    };
-    let is_repeated = |old: &InstanceRecord| was_started_by(old, &repaired_generations);
-    let is_of_earlier_round = |old: &InstanceRecord| {
-        old.parent_instance() == parent.as_ref().map(Parent::instance)
-            && old.parent().is_some_and(|it| (1..=it.link.generation).contains(&first_generation))
-    };
-    if let Some(old) = &existing {
-        let rerun = match &parent {
-            None => Rerun::NewStart,
-            Some(it) if is_repeated(old) || was_started_by(old, &[it.link.generation]) => {
-                Rerun::OwnParent
-            }
-            Some(_) if is_of_earlier_round(old) => Rerun::NextRound,
-            Some(_) => Rerun::OtherParent,
-        };
-        if let Some(details) = refusal_of_child(at, old, plan.obstacle(at, old, rerun)) {
-            if let Some(parent) = &parent {
-                plan.answer(at.hub, parent, None, Some(details));
+    let rerun = existing.as_ref().map_or(Rerun::NewStart, |old| way_of_start(&message, old));
+    let clearance = match (plan.gate(at).pass(existing.as_ref(), rerun), &existing) {
+        (Ok(clearance), old) if old.as_ref().is_none_or(InstanceRecord::is_terminal) => clearance,
+        (answer, old) => {
+            if let Some((parent, old)) = message.parent.as_ref().zip(old.as_ref()) {
+                plan.answer(at.hub, parent, None, Some(refusal_of_child(at, old, answer.err())));
             }
             return;
         }
-    }
-    let successor = match existing.as_ref().is_some_and(is_repeated) {
+    };
+    let is_repeated = existing.as_ref().and_then(|old| generation_of_parent(&message, old));
+    let successor = match is_repeated.is_some_and(|it| message.repaired_generations.contains(&it)) {
         true => Successor::RepeatedChild,
         false => Successor::Replacement,
     };
-    let earlier = plan.make_way_for(at, existing, successor);
+    let is_same_work =
+        rerun == Rerun::ParentRetry || (rerun == Rerun::AfterReset && message.run_since > 0);
+    let last_attempt =
+        existing.as_ref().filter(|_| is_same_work && plan.has(Feature::LateArrivals));
+    let unseen = last_attempt.filter(|old| old.phase() != Phase::Completed);
+    let unseen = unseen.map(|old| plan.unseen_events(at, old)).unwrap_or_default();
+    // A repair that lets this child start over must not start its stopped children.
+    let run_since =
+        last_attempt.filter(|_| successor == Successor::RepeatedChild).map(|old| match rerun {
+            Rerun::ParentRetry => old.first_generation_of_run(),
+            _ => plan.new_generation(),
+        });
+
+    let StartMessage { request, parent, ancestors, .. } = message;
+    let earlier = plan.make_way_for(at, existing, successor, clearance);
     let origin = Origin { parent, ancestors, ..Default::default() };
-    let record = new_record(plan, at, request, origin, earlier);
+    let mut record = new_record(plan, at, request, origin, earlier);
+    record.continue_run_since(run_since.unwrap_or(0));
+    unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
     plan.write(at, record);
 }
 
-/// Returns the failure for a parent, if its child cannot replace `old`.
+/// If the sender of a start is the parent of `old`: the generation to which `old` has last belonged.
+fn generation_of_parent(message: &StartMessage, old: &InstanceRecord) -> Option<u64> {
+    let (sender, parent) = (message.parent.as_ref()?, old.parent()?);
+    (parent.instance() == sender.instance()).then_some(parent.link.generation)
+}
+
+/// Says in which way a start would run the steps of `old` a second time.
+fn way_of_start(message: &StartMessage, old: &InstanceRecord) -> Rerun {
+    let Some(sender) = &message.parent else { return Rerun::NewStart };
+    let Some(generation) = generation_of_parent(message, old) else { return Rerun::OtherParent };
+    if generation == sender.link.generation || (1..=generation).contains(&message.run_since) {
+        Rerun::ParentRetry
+    } else if message.repaired_generations.contains(&generation) {
+        Rerun::AfterReset
+    } else if (1..=generation).contains(&message.first_generation) {
+        Rerun::NextRound
+    } else {
+        Rerun::OtherParent
+    }
+}
+
+/// Returns the failure for a parent whose child cannot replace `old`. Without an obstacle, `old` is still active.
 fn refusal_of_child(
     at: &InstanceKey,
     old: &InstanceRecord,
     obstacle: Option<SkipReason>,
-) -> Option<wire::TaskFailureDetails> {
+) -> wire::TaskFailureDetails {
     const EXISTS: &str = "SubOrchestrationAlreadyExists";
-    let runs_once = obstacle == Some(SkipReason::RunsOnce);
-    let (error_type, problem) = match obstacle {
-        _ if runs_once => (
+    // A retry can succeed once the orchestration that occupies the child's id has ended, or was undone.
+    let (error_type, is_non_retriable, problem) = match obstacle {
+        Some(SkipReason::Stopped) => (
+            "SubOrchestrationStopped",
+            true,
+            "it was cancelled or terminated, so its parent cannot start it again; if this child is new work, give it an id of \
+             its own",
+        ),
+        Some(SkipReason::RunsOnce) => (
             "SubOrchestrationRunsOnlyOnce",
+            old.is_terminal(),
             "its name has the rule once, so no child replaces it; if this child is new work, give it an id of its own, because \
              the SDKs for Python and Go generate the same ids after each continue-as-new",
         ),
-        _ if !old.is_terminal() => (EXISTS, "it has not ended, so no child can have its id"),
-        Some(_) => (EXISTS, "its undoing has not completed; repair its handler, or waive it"),
-        None => return None,
+        _ if !old.is_terminal() => (EXISTS, false, "it has not ended, so no child can have its id"),
+        _ => (EXISTS, false, "its undoing has not completed; repair its handler, or waive it"),
     };
     let text = format!("orchestration instance already exists: {}; {problem}", at.instance);
-    // A retry can succeed once the orchestration that occupies the child's id has ended, or was undone.
-    let is_non_retriable = runs_once && old.is_terminal();
-    Some(wire::TaskFailureDetails { is_non_retriable, ..failure(error_type, text) })
+    wire::TaskFailureDetails { is_non_retriable, ..failure(error_type, text) }
 }
 
 /// Begins the run of a starting event, with `executionStarted` at `position`. The caller must write the returned record.
@@ -203,8 +239,9 @@ pub(crate) fn next_run(
     request: wire::CreateInstanceRequest,
     origin: Origin,
     position: Position,
+    clearance: Clearance,
 ) -> InstanceRecord {
-    let earlier = plan.make_way_for(at, ended, Successor::NextRun);
+    let earlier = plan.make_way_for(at, ended, Successor::NextRun, clearance);
     new_record_at(plan, at, request, origin, earlier, position)
 }
 
@@ -218,19 +255,20 @@ pub(crate) fn start_run(plan: &mut Plan<'_>, at: &InstanceKey, message: StartRun
     plan.write(at, record);
 }
 
-/// Creates an orchestration. It replaces the orchestration `existing`, if there is one.
+/// Creates an orchestration that replaces `old`.
 pub(crate) fn create(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
-    existing: Option<&InstanceRecord>,
+    old: &InstanceRecord,
     request: wire::CreateInstanceRequest,
     parent: Option<Parent>,
+    clearance: Clearance,
 ) {
     // The ancestors mark it as a part of a compensation. A child leaves its handler, so no waiver would reach it.
-    let compensation = existing.filter(|it| plan.is_compensation(at, it));
+    let compensation = Some(old).filter(|it| plan.is_compensation(at, it));
     let ancestors = compensation.and_then(InstanceRecord::ancestors).cloned().map(Box::new);
     let origin = Origin { parent, ancestors, ..Default::default() };
-    let earlier = plan.make_way_for(at, existing.cloned(), Successor::Replacement);
+    let earlier = plan.make_way_for(at, Some(old.clone()), Successor::Replacement, clearance);
     let mut record = new_record(plan, at, request, origin, earlier);
     if compensation.is_some_and(|old| old.is_outdated() || !old.is_handler()) {
         record.outdate();

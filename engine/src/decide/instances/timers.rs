@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 
@@ -10,10 +11,12 @@ use crate::command::{Feature, FireTimers};
 use crate::decide::entities::entity_queue::EntityUpdate;
 use crate::decide::entities::signal_entity::delete_request_ids;
 use crate::decide::{Plan, legacy};
-use crate::event::{NO_ID, history};
+use crate::event::{EventExtension, NO_ID, extended, history};
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::{DUE_TIMERS, TIMERS};
-use crate::state::{ActionKey, InstanceKey, InstanceRecord, Operation, TimerKind, is_entity};
+use crate::state::{
+    ActionKey, InstanceKey, InstanceRecord, Operation, TimerKind, TimerRecord, is_entity,
+};
 use crate::{Effect, Event, read};
 
 /// Maximum number of timers that one command fires. The limit keeps commands short if many timers are due.
@@ -117,8 +120,7 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
             plan.write(&item.at, record);
         }
         TimerKind::Timer => {
-            let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: timer.timer_id };
-            let event = history(NO_ID, plan.stamp.now, EventType::TimerFired(fired));
+            let event = timer.fired_event(plan.stamp.now);
             match backlog::is_overtaken_by(plan.view, &item.at, &record, &timer) {
                 true => plan.add_before_backlog(&item.at, &mut record, event),
                 false => plan.add_to_inbox(&item.at, &mut record, event),
@@ -126,5 +128,19 @@ fn fire(plan: &mut Plan<'_>, item: &ActionKey, mut record: InstanceRecord) {
         }
         TimerKind::Retry => plan.end_backoff(item, record),
         TimerKind::Backlog => plan.end_backlog_pause(&item.at, record),
+    }
+}
+
+impl TimerRecord {
+    /// Encodes the history event with which the timer fires at the time `now`.
+    pub(crate) fn fired_event(&self, now: i64) -> Bytes {
+        let fired = wire::TimerFiredEvent { fire_at: self.fire_at, timer_id: self.timer_id };
+        let event = history(NO_ID, now, EventType::TimerFired(fired));
+        match self.may_be_part {
+            true => {
+                extended(&event, EventExtension { may_be_timer_part: true, ..Default::default() })
+            }
+            false => event,
+        }
     }
 }

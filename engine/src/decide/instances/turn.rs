@@ -12,9 +12,9 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
 use super::actions::{self, GenerationEnd, SortedActions};
+use super::lost_steps::{Reaction, Rivals, overtaken_by_timer};
 use super::send_event::NextRun;
 use super::sizes::IdLimit;
-use super::timer_answers::{Reaction, overtaken_by_timer};
 use super::{backlog, sizes, suspend};
 use crate::command::{CompleteTurn, FailTurn, Feature, TurnId};
 use crate::decide::Plan;
@@ -22,7 +22,9 @@ use crate::decide::endings::generation_end::Ending;
 use crate::decide::endings::terminate::cascade_in;
 use crate::decide::entities::entity_calls;
 use crate::decide::repairs::repair_turn::RepairVerdict;
-use crate::event::{NO_ID, failure, history, is_failed_step, orchestrator_started, without_start};
+use crate::event::{
+    EarlyEnd, NO_ID, failure, history, is_failed_step, orchestrator_started, without_start,
+};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
     ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Position, TaskRecord,
@@ -47,6 +49,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.kept_generations = command.kept_generations;
     turn.next_custom_status = command.next_custom_status;
     turn.record.note_worker(command.reports_ends, command.keeps_activities);
+    turn.message_bytes = command.message_bytes;
     let has_new_status = turn.record.report_custom_status(command.custom_status);
     turn.reaction = match () {
         () if !command.actions.is_empty() => Reaction::NewAction,
@@ -66,6 +69,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     }
     let entity_ids = plan.entity_id_limit(turn.id_limit);
     let sorted = actions::sort(command.actions)
+        .inspect(|sorted| turn.find_rivals(plan, sorted, has_new_status))
         .map(|sorted| turn.judge_repair(plan, sorted))
         .and_then(|sorted| entity_calls::check(&turn.record, sorted, entity_ids))
         .and_then(|sorted| sizes::check(plan, &mut turn.record, &turn.appended, sorted));
@@ -114,6 +118,10 @@ pub(crate) struct TurnCommit {
     pub(crate) resends_events: bool,
     pub(crate) next_custom_status: Option<Text>,
     pub(crate) kept_generations: Option<u32>,
+    message_bytes: u64,
+    /// Whether the code waited for a step before this turn, or a repair repeats one.
+    pub(super) had_open_steps: bool,
+    pub(crate) rivals: Rivals,
     pub(crate) reaction: Reaction,
     pub(crate) repair: RepairVerdict,
     pub(crate) now: i64,
@@ -139,6 +147,9 @@ impl TurnCommit {
             // `executionRewound` event.
             waiting.truncate(processed as usize + usize::from(record.repair().is_rewinding()));
         }
+        let steps = record.steps();
+        let had_open_steps =
+            steps.pending() > 0 || steps.open_calls() > 0 || record.awaits_repair_turn();
         let mut appended = Vec::with_capacity(waiting.len() + 4);
         appended.push(orchestrator_started(id.clock));
         let processed = waiting.last().map(|(position, _)| *position);
@@ -165,6 +176,7 @@ impl TurnCommit {
             processed,
             received,
             appended,
+            had_open_steps,
             now,
             ..Default::default()
         }))
@@ -212,6 +224,7 @@ impl TurnCommit {
         };
         appended.push(history(NO_ID, clock, EventType::ExecutionTerminated(event)));
         record.begin_turn(clock, clock);
+        plan.postpone_verdict(&mut record);
         record.end_wait_for_start();
         record.repair_mut().end_rewinding();
         let turn = TurnCommit { at, record, appended, now: clock, ..Default::default() };
@@ -244,11 +257,11 @@ impl TurnCommit {
     fn decide_retries(&mut self, plan: &mut Plan<'_>, received: usize, first_step: u64) {
         // A command can state a lower command set than the one that has held the retries.
         if !plan.predates(Feature::TimerAnswers) || self.record.retries().await_turn() {
-            return self.answer_timers(plan, received, first_step);
+            return self.answer_rivals(plan, received, first_step);
         }
         let events = &self.appended[1..received];
         if let Some(next) = overtaken_by_timer(events, first_step, self.record.next_number()) {
-            plan.end_retries(&self.at, &mut self.record, next);
+            plan.end_retries(&self.at, &mut self.record, next, EarlyEnd::Timer);
         }
     }
 
@@ -269,7 +282,7 @@ impl TurnCommit {
         plan.note_step_of_handler(&mut self.record, &action);
         match action {
             Action::ScheduleTask(action) => self.schedule_activity(plan, id, action),
-            Action::CreateTimer(action) => self.create_timer(id, action, ends),
+            Action::CreateTimer(action) => self.create_timer(plan, id, action, ends),
             Action::CreateSubOrchestration(action) => self.create_child(plan, id, action),
             Action::SendEvent(action) => self.send_event(plan, id, action),
             Action::TerminateOrchestration(action) => self.terminate_other(plan, action),
@@ -300,6 +313,7 @@ impl TurnCommit {
             parent_trace_context: trace.clone(),
             tags: action.tags.clone(),
         };
+        plan.count_input(&mut self.record, action.input.as_ref());
         self.appended.push(history(id, self.now, EventType::TaskScheduled(scheduled)));
         if self.withhold_activity(id) || self.answer_attempt(plan, id, &action) {
             return;
@@ -320,7 +334,13 @@ impl TurnCommit {
         plan.open_attempt(item, task, &self.record);
     }
 
-    fn create_timer(&mut self, id: i32, action: wire::CreateTimerAction, ends: bool) {
+    fn create_timer(
+        &mut self,
+        plan: &Plan<'_>,
+        id: i32,
+        action: wire::CreateTimerAction,
+        ends: bool,
+    ) {
         let mut fire_at = action.fire_at;
         if let Some(earliest) =
             self.record.repair().renewed_time(id).map(|it| self.record.clock().saturating_add(it))
@@ -333,10 +353,13 @@ impl TurnCommit {
         if ends {
             return;
         }
+        let due = fire_at.as_ref().map_or(self.now, nanos);
+        self.record.note_message_bytes(self.message_bytes);
         let timer = TimerRecord {
             format: FORMAT,
             kind: TimerKind::Timer.into(),
-            due: fire_at.as_ref().map_or(self.now, nanos),
+            due,
+            may_be_part: plan.has(Feature::LostSteps) && self.may_be_timer_part(due),
             timer_id: id,
             fire_at,
             operation: None,
@@ -392,6 +415,7 @@ impl TurnCommit {
         }
         let remaining = read::first_position(plan.view, &self.at, self.processed);
         self.record.begin_running();
+        self.record.repair_mut().postpone_turn(None);
         plan.record_suspension(&self.at, &mut self.record, remaining);
         if remaining.is_some() {
             plan.emit(Effect::turn_ready(&self.at, &self.record));
@@ -430,7 +454,12 @@ impl TurnCommit {
         }
         let mut next_run = self.next_run(plan, status);
         self.close_inbox(plan, status, next_run.as_mut());
-        let ending = Ending::Result { end: &end, time: self.now, new_children: &self.children };
+        let ending = Ending::Result {
+            end: &end,
+            time: self.now,
+            new_children: &self.children,
+            follows_timer: !self.rivals.timers.is_empty(),
+        };
         plan.end_generation(&self.at, &mut self.record, &ending);
         if let Some(next_run) = next_run {
             return next_run.start(plan, &self.at, self.record);

@@ -17,10 +17,11 @@ use crate::command::{
 use crate::functions::SOURCE_TAG;
 use crate::repair::StepRef;
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::Rerun;
 use crate::state::message::{MessageBody, StartMessage};
 use crate::state::tables::{JOB_PROGRESS, JOBS};
 use crate::state::{
-    InstanceKey, InstanceRecord, JOBS_KEPT, JobAction, JobRecord, JobSpec, Rerun, SKIPPED_KEPT,
+    InstanceKey, InstanceRecord, JOBS_KEPT, JobAction, JobRecord, JobSpec, SKIPPED_KEPT,
     SkipReason, SkippedInstance,
 };
 use crate::{Command, Effect, Event, read};
@@ -151,7 +152,7 @@ fn check_target(
         JobAction::RestartWithNewId => Rerun::Copy,
         _ => return Ok(()),
     };
-    plan.obstacle(at, record, rerun).map_or(Ok(()), Err)
+    plan.gate(at).pass(record, rerun).map(drop)
 }
 
 /// Applies the action of a job to one orchestration. Each command that this function uses adds nothing to `plan` before
@@ -198,7 +199,7 @@ fn apply_action(
             let options = step.spec.options.as_ref();
             let request =
                 RepairRequest { goal: Goal::of(to.as_ref()), reason, options, completes: None };
-            return repair::apply(plan, at, record.clone(), request);
+            return repair::by_operator(plan, at, record.clone(), request);
         }
         JobAction::Reset | JobAction::Repair => return Err(SkipReason::WrongStatus),
         JobAction::Rewind => Command::Rewind(Rewind {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::decide::Plan;
+use crate::event::EarlyEnd;
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{ActionKey, TimerKind};
 use crate::{Event, read};
@@ -26,7 +27,7 @@ pub(crate) fn end_retries_before_timers(plan: &mut Plan<'_>, due: &[(i64, Action
             continue;
         }
         let (old, next) = (record.retries().ended_below(), record.next_number());
-        plan.end_retries(at, &mut record, next);
+        plan.end_retries(at, &mut record, next, EarlyEnd::Timer);
         if record.retries().ended_below() != old {
             plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
             has_changed = true;

@@ -14,6 +14,7 @@ use crate::decide::instances::start::{create, start_by_message};
 use crate::decide::repairs::new_history::{ExecutionIds, append_all};
 use crate::event::{NO_ID, history};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::Clearance;
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
     ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, Request, TimerKind, TimerRecord,
@@ -60,7 +61,7 @@ pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         // If a child failed inside a critical section, its history says that it still owns the locks. But the engine
         // has released them. Therefore the child starts from the beginning.
         OrchestrationStatus::Failed if failed_in_critical_section(plan, at, &record) => {
-            create(plan, at, Some(&record), start.request, start.parent);
+            create(plan, at, &record, start.request, start.parent, Clearance::of_old_command());
         }
         OrchestrationStatus::Failed => {
             let parent = parent.clone();
@@ -69,7 +70,7 @@ pub(crate) fn rewind_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         // The history of a terminated child contains the termination, which would end the child again. Therefore the
         // child starts from the beginning.
         OrchestrationStatus::Terminated | OrchestrationStatus::Canceled => {
-            create(plan, at, Some(&record), start.request, start.parent);
+            create(plan, at, &record, start.request, start.parent, Clearance::of_old_command());
         }
         status => {
             record.follow_parent(parent.clone());

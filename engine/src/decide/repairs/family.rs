@@ -12,11 +12,12 @@ use crate::command::{RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
 use crate::decide::instances::start::add_execution_started;
-use crate::event::{EventCategory, failure};
+use crate::event::failure;
 use crate::read;
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::{Clearance, Rerun};
 use crate::state::message::RewindMessage;
-use crate::state::{InstanceKey, InstanceRecord, Phase, Rerun};
+use crate::state::{InstanceKey, InstanceRecord, Phase};
 
 pub(crate) fn repair_family(plan: &mut Plan<'_>, command: RepairFamily) -> CommandResult {
     let RepairFamily { at, plan: own, options, reason } = command;
@@ -67,8 +68,7 @@ fn follow(
     options: &RepairOptions,
     reason: Option<Text>,
 ) -> bool {
-    let is_settled = record.handler().is_some_and(|it| it.is_waived);
-    if record.generation() != own.generation || is_settled || record.late_stop().is_some() {
+    if record.generation() != own.generation {
         return false;
     }
     record.note_repair(own.time);
@@ -82,10 +82,15 @@ fn follow(
             repair::apply(plan, at, record, request).is_ok()
         }
         (RepairWay::StartOver, Phase::Failed | Phase::Cancelled)
-            if (record.has_completed_compensation() || record.is_handler())
-                && plan.obstacle(at, &record, Rerun::Restart).is_none() =>
+            if record.has_completed_compensation() || record.is_handler() =>
         {
-            start_over(plan, at, record, options);
+            let is_requested = own.is_requested || !record.is_handler();
+            let rerun = if is_requested { Rerun::StartOver } else { Rerun::HandlerAgain };
+            let clearance = plan.gate(at).pass(&record, rerun);
+            clearance.map(|clearance| start_over(plan, at, record, options, clearance)).is_ok()
+        }
+        (RepairWay::AwaitStartOver, Phase::Active) => {
+            plan.await_start_over(at, &record, own.children);
             true
         }
         _ => false,
@@ -94,23 +99,19 @@ fn follow(
 
 /// Gives an orchestration a new first turn. Unlike a restart, this keeps its parent and its old history.
 ///
-/// The input is that of the last generation, because a handler undoes no step from before continue-as-new. The events that
-/// neither a turn nor the handler has seen arrive. Any other one may be a payment that the handler has refunded.
+/// The input is that of the last generation, because a handler undoes no step from before continue-as-new.
 fn start_over(
     plan: &mut Plan<'_>,
     at: &InstanceKey,
     mut old: InstanceRecord,
     options: &RepairOptions,
+    clearance: Clearance,
 ) {
-    let mut unseen = Vec::new();
-    if options.has_repair_turn {
-        unseen = read::unprocessed_events(plan.view, at, &old);
-        unseen.drain(..unseen.len().min(old.events_seen_by_handler()));
-        unseen.retain(|event| EventCategory::of(event) == EventCategory::Raised);
-    }
+    let unseen = if options.has_repair_turn { plan.unseen_events(at, &old) } else { Vec::new() };
     let (input, now) = (read::input(plan.view, at, &old), plan.stamp.now);
     plan.end_generation(at, &mut old, &Ending::Repair);
-    let mut record = old.started_over(plan.next_generation(now));
+    plan.note_run(&mut old, Rerun::StartOver);
+    let mut record = old.started_over(plan.next_generation(now), clearance);
     plan.ask_handled_instance(at, &mut record);
     add_execution_started(plan, at, &mut record, now, input);
     unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));

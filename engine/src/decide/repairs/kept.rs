@@ -8,12 +8,13 @@
 use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 
-use crate::Event;
+use crate::command::Feature;
 use crate::decide::Plan;
 use crate::event::{EventCategory, event_type, is_call_result};
 use crate::sizes::InstanceSizes;
 use crate::state::tables::KEPT_EVENTS;
 use crate::state::{InstanceKey, InstanceRecord, Phase};
+use crate::{Event, read};
 
 impl Plan<'_> {
     /// Keeps an event if a repair can use it. The caller must store `record`.
@@ -44,14 +45,14 @@ impl Plan<'_> {
             && !InstanceSizes::exceeds(self.limits.history_bytes, bytes)
     }
 
-    /// Keeps an external event for an orchestration that has ended, unless it has completed.
+    /// Keeps an external event for an orchestration that has ended. After a completion, its steps show the event as too late.
     pub(crate) fn keep_late_event(
         &mut self,
         at: &InstanceKey,
         mut record: InstanceRecord,
         event: Bytes,
     ) {
-        if record.phase() != Phase::Completed {
+        if record.phase() != Phase::Completed || self.has(Feature::LateArrivals) {
             self.keep_event(at, &mut record, event);
             self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
@@ -70,6 +71,15 @@ impl Plan<'_> {
             self.keep_event(at, &mut record, event);
             self.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
         }
+    }
+
+    /// Returns the external events that neither a turn nor the handler of an ended orchestration has seen.
+    ///
+    /// They go to its next attempt. Any other event may be a payment that the handler has refunded.
+    pub(crate) fn unseen_events(&self, at: &InstanceKey, record: &InstanceRecord) -> Vec<Bytes> {
+        let kept = read::unprocessed_events(self.view, at, record).into_iter();
+        let unseen = kept.skip(record.events_seen_by_handler());
+        unseen.filter(|event| EventCategory::of(event) == EventCategory::Raised).collect()
     }
 
     /// Deletes the inbox and the kept events of an orchestration that is deleted, replaced or repaired.

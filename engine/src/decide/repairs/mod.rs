@@ -5,6 +5,7 @@
 //!
 //! - [`repair`], [`new_history`]: rewinds and resets;
 //! - [`standstill`]: the suspension and the start time of an orchestration whose termination is taken back;
+//! - [`take_back`]: the same reset in orchestrations that had failed before their termination;
 //! - [`family`]: the repair that follows a plan for an orchestration and its descendants;
 //! - [`repair_turn`]: the turn in which the code decides whether the steps of that repair run again;
 //! - [`step_control`]: the change of one open step;
@@ -19,3 +20,4 @@ pub(crate) mod repair_turn;
 pub(crate) mod repaired_handlers;
 pub(crate) mod standstill;
 pub(crate) mod step_control;
+pub(crate) mod take_back;

@@ -22,13 +22,14 @@ use crate::decide::legacy::take_back::earlier_attempt;
 use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, time_of};
 use crate::repair::{
     ChildNeed, ExpectedTurn, History, Mode, RESET_TAG, Rewrite, Step, StepKind, StepRef,
-    TERMINATED, timer_shift,
+    TERMINATED, TimerShift,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::Rerun;
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, Request,
-    Rerun, SkipReason, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, RepairTurn,
+    Request, SkipReason, TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
 use crate::{Event, read};
@@ -64,8 +65,26 @@ pub(crate) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
     let record = plan.existing(&at)?;
     let (goal, options) = (Goal::of(step.as_ref()), options.as_ref());
     let request = RepairRequest { goal, reason, options, completes };
-    let is_done = Revision::of(&record) == revision && apply(plan, &at, record, request).is_ok();
+    let is_done =
+        Revision::of(&record) == revision && by_operator(plan, &at, record, request).is_ok();
     is_done.then_some(Reply::Done).ok_or(Rejection::InstanceChanged { instance: at.instance })
+}
+
+/// Resets or rewinds the orchestration that an operator or a job has chosen. A refusal adds nothing to `plan`.
+pub(crate) fn by_operator(
+    plan: &mut Plan<'_>,
+    at: &InstanceKey,
+    mut record: InstanceRecord,
+    request: RepairRequest<'_>,
+) -> Result<(), SkipReason> {
+    match request.options.filter(|it| it.to_end && plan.has(Feature::FinalStops)) {
+        Some(options) if record.has_late_termination() => {
+            plan.remove_late_termination(at, &mut record, options, request.reason.as_ref());
+            plan.write(at, record);
+            Ok(())
+        }
+        _ => apply(plan, at, record, request),
+    }
 }
 
 /// Handles the message of a repaired parent that needs a result from its child (R4.77).
@@ -86,11 +105,10 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     };
     let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
     let has_ended_later = deferred_at.is_some_and(|time| old.completed() > Some(time));
-    let is_repeated =
-        need == ChildNeed::NewResult && !has_ended_later && !old.has_running_handler();
+    let is_repeated = need == ChildNeed::NewResult && !has_ended_later;
     if is_repeated
         && matches!(old.phase(), Phase::Terminated | Phase::Cancelled)
-        && plan.obstacle(at, &old, Rerun::Restart).is_none()
+        && plan.gate(at).pass(&old, Rerun::ChildOfRewind).is_ok()
     {
         return start_by_message(plan, at, start);
     }
@@ -100,6 +118,11 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
     record.leave_compensation();
     // A child can fail after its parent was checked. If its rewind is not safe, the parent gets the failure.
     let continues = need == ChildNeed::Continuation && !has_ended_later;
+    if let Some(options) =
+        options.as_ref().filter(|_| continues && record.has_late_termination_of_ancestor())
+    {
+        plan.remove_late_termination(at, &mut record, options, reason.as_ref());
+    }
     let step = continues.then(StepRef::default);
     let request = RepairRequest {
         goal: Goal::of(step.as_ref()),
@@ -137,19 +160,19 @@ pub(crate) fn apply(
     request: RepairRequest<'_>,
 ) -> Result<(), SkipReason> {
     let mut past = History::read(plan.view, at, &old);
-    let rewrite = match &request.goal {
-        Goal::Rewind => Rewrite::of(&past, &old, None, request.options),
-        Goal::Reset(step) => Rewrite::of(&past, &old, Some(step), request.options),
+    let gate = plan.gate(at);
+    let cleared = match &request.goal {
+        Goal::Rewind => Rewrite::of(gate, &past, &old, None, request.options),
+        Goal::Reset(step) => Rewrite::of(gate, &past, &old, Some(step), request.options),
         Goal::Family(children) => {
             let options = request.options.cloned().unwrap_or_default();
             let is_planned = |number| children.contains_key(&number);
-            Rewrite::of_parent(&past, &old, &options, plan.clock, &is_planned)
+            Rewrite::of_parent(gate, &past, &old, &options, plan.clock, &is_planned)
         }
     };
-    let mut rewrite = rewrite.map_err(|(reason, _)| reason)?;
-    plan.obstacle(at, &old, rewrite.rerun()).map_or(Ok(()), Err)?;
+    let (mut rewrite, clearance) = cleared.map_err(|(reason, _)| reason)?;
 
-    move_timers(&mut past, timer_shift(&old, request.options, plan.stamp.now));
+    move_timers(&mut past, &TimerShift::of(gate, &old, request.options, plan.stamp.now));
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
     if rewrite.mode.ends_between_turns() {
         fire_overdue_timers(plan, &mut past, &mut rewrite);
@@ -165,7 +188,8 @@ pub(crate) fn apply(
     let calls_since = old.steps().calls_since().unwrap_or_else(|| old.generation());
 
     plan.end_generation(at, &mut old, &Ending::Repair);
-    let mut record = old.repaired(plan.next_generation(plan.stamp.now));
+    plan.note_run(&mut old, rewrite.mode.rerun());
+    let mut record = old.repaired(plan.next_generation(plan.stamp.now), clearance);
     record.repair_mut().renew_timers(renewed_timers);
     if rewrite.keeps_calls && has_open_call {
         record.steps_mut().calls_kept_since(calls_since);
@@ -179,6 +203,9 @@ pub(crate) fn apply(
         record.interventions_mut().answer_next_attempt(NextAttempt { result, ..attempt });
     }
     write_history(plan, at, &mut record, &past, &rewrite);
+    if let Some(options) = request.options {
+        plan.send_take_backs(at, &past, &rewrite.failed_children, options, request.reason.as_ref());
+    }
     continue_steps(plan, at, &mut record, &past, &rewrite, &request);
     fill_inbox(plan, at, &mut record, &past, &rewrite, request.reason);
 
@@ -202,11 +229,15 @@ fn prepare_first_turn(
     past: &History,
     rewrite: &Rewrite,
 ) {
-    if let Mode::Continuation(expected) = &rewrite.mode {
-        record.expect_repair_turn(Box::new(plan.repair_turn(past, expected)));
-        if !expected.repeated.is_empty() {
+    let turn = match &rewrite.mode {
+        Mode::Continuation(expected) => Some(plan.repair_turn(past, expected)),
+        _ => rewrite.due_turn.clone().map(|it| RepairTurn { sequence: plan.stamp.sequence, ..it }),
+    };
+    if let Some(turn) = turn {
+        if turn.steps.iter().any(|it| it.failure.is_some()) {
             record.repair_mut().requests_removed();
         }
+        record.expect_repair_turn(Box::new(turn));
     } else if !plan.predates(Feature::ServerRetries) {
         record.retries_mut().overtaken_before_repair(overtaken_before_repair(past, rewrite));
     }
@@ -228,6 +259,7 @@ fn write_history(
         if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
             record.history_mut().hide_next(events.len());
         }
+        plan.count_input(record, past.omitted_input(index));
         events.push(copy_event(past, index, record));
     }
     if !plan.predates(Feature::Backlogs) {
@@ -275,7 +307,8 @@ fn fill_inbox(
         record.repair_mut().begin_rewinding();
         plan.add_to_inbox(at, record, rewound);
     }
-    let skips_backlog = rewrite.mode.expected_turn().is_some_and(|it| it.needs_all_events);
+    let skips_backlog = rewrite.mode.expected_turn().is_some_and(|it| it.needs_all_events)
+        || rewrite.due_turn.is_some();
     for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
         record.steps_mut().begun(u32::from(EventCategory::of(&event) == EventCategory::Answer));
         match skips_backlog {
@@ -322,11 +355,12 @@ fn fire_overdue_timers(plan: &Plan<'_>, past: &mut History, rewrite: &mut Rewrit
     rewrite.inbox.extend(events);
 }
 
-/// Adds `shift` nanoseconds to the due times of the open timers.
-fn move_timers(past: &mut History, shift: i64) {
+/// Changes the due times of the open timers.
+fn move_timers(past: &mut History, shift: &TimerShift) {
     for number in 0..past.steps.len() {
-        if shift > 0 && past.steps[number].last.is_none() {
-            change_due(past, number, |due| due.saturating_add(shift));
+        let step = &past.steps[number];
+        if step.last.is_none() && past.due(step).is_some_and(|due| shift.moved(due) != due) {
+            change_due(past, number, |due| shift.moved(due));
         }
     }
 }
@@ -436,7 +470,7 @@ fn continue_steps(
                     ),
                     previous_link: child.link(old),
                     reason: request.reason.clone(),
-                    need: Some(child.need(*need).into()),
+                    need: Some(rewrite.need_of(child, *need).into()),
                     options: options.clone(),
                     failure: planned
                         .and_then(|_| past.failure(step).flatten())
@@ -457,6 +491,8 @@ fn continue_steps(
                     previous_link: Some(child.link(old)),
                     deferred: message.map(Box::new),
                     held_failure: None,
+                    // A running parent that takes other failures back still waits for this compensation.
+                    start_over: child.start_over.clone().filter(|_| matches!(planned, Some(None))),
                     ..child.clone()
                 };
                 if child.deferred.is_some() && defers_children {
@@ -472,13 +508,30 @@ fn continue_steps(
 }
 
 impl Plan<'_> {
-    /// Stores the record of a child, and sends its deferred message. The message gives the child its new reference.
+    /// Notes which children the next generation of `record` would retry, if it started them again.
+    pub(super) fn note_run(&self, record: &mut InstanceRecord, rerun: Rerun) {
+        if self.has(Feature::FinalStops) {
+            let is_reset = rerun == Rerun::Reset;
+            record.continue_run_since(if is_reset {
+                self.new_generation()
+            } else {
+                record.first_generation_of_run()
+            });
+        }
+    }
+
+    /// Stores the record of a child, and sends its deferred message.
     pub(crate) fn continue_child(&mut self, item: ActionKey, mut child: ChildRecord) {
+        self.send_deferred_message(&item, &mut child);
+        self.push(Event::ChildWritten { item, child });
+    }
+
+    /// The message gives the child its new reference. The caller must write `child`.
+    pub(crate) fn send_deferred_message(&mut self, item: &ActionKey, child: &mut ChildRecord) {
         if let Some(message) = child.deferred.take() {
             self.send(item.at.hub, child.instance.clone(), MessageBody::Rewind(*message));
             child.previous_link = None;
         }
-        self.push(Event::ChildWritten { item, child });
     }
 
     /// Sends the messages that have waited for the first turn after a repair. If `is_stopped`, the children only report their ends.

@@ -4,7 +4,10 @@
 //! event. The code requests `pay` again, as it did before, and then `release`. So it no longer waits for `pay`.
 //!
 //! The steps run only if the turn has nothing but their requests. Otherwise they get their old failures, and the children their
-//! old ends. A custom status does not count, because the removal of a failure can change it.
+//! old ends. A custom status counts only beside an event, because the removal of a failure can change it too.
+//!
+//! Days can pass until this turn, so the verdict uses all that has arrived until then (`lost_steps.rs`). If a stop takes the place of
+//! the turn, the verdict stays due, and the turn after a reset gives it.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +19,15 @@ use durahub_proto::wire::send_entity_message_action::EntityMessageType as Messag
 use prost::Message as _;
 
 use super::step_control::hash_input;
-use crate::command::CompleteActivity;
+use crate::command::{CompleteActivity, Feature};
 use crate::decide::Plan;
 use crate::decide::instances::actions::SortedActions;
-use crate::decide::instances::timer_answers::Reaction;
+use crate::decide::instances::lost_steps::Reaction;
 use crate::decide::instances::turn::TurnCommit;
 use crate::event::{EarlyEnd, EventExtension, extended, failure, is_fired_timer};
 use crate::read;
 use crate::repair::{ExpectedTurn, History, Step, StepKind};
-use crate::state::{RepairTurn, RepeatedStep};
+use crate::state::{InstanceRecord, RepairTurn, RepeatedStep};
 
 /// The record stores the old failures up to this size in bytes. Beyond its share, a failure keeps only its beginning.
 const FAILURE_BYTES: usize = 1 << 20;
@@ -46,11 +49,21 @@ impl Plan<'_> {
     /// Describes the turn that a repair expects. The steps of `past` must have their new ids.
     pub(super) fn repair_turn(&self, past: &History, expected: &ExpectedTurn) -> RepairTurn {
         let room = FAILURE_BYTES / expected.repeated.len().max(1);
+        let knows_rivals = self.has(Feature::LostSteps);
+        let ids = |timers: &[usize]| {
+            let known = timers.iter().filter(|_| knows_rivals);
+            known.map(|it| past.events[past.steps[*it].first].event_id).collect()
+        };
         let repeated =
             expected.repeated.iter().map(|it| &past.steps[*it]).map(|step| RepeatedStep {
                 turn: step.turn,
                 failure: Some(old_failure(past, step, room)),
                 attempts: past.attempts(step),
+                name: if knows_rivals {
+                    read::excerpt(past.name(step)).to_owned()
+                } else {
+                    String::new()
+                },
                 ..request_of_step(past, step)
             });
         let harmless = expected.harmless.iter().map(|it| request_of_step(past, &past.steps[*it]));
@@ -60,6 +73,15 @@ impl Plan<'_> {
             is_after_bug: expected.is_after_bug,
             needs_reported_end: expected.needs_reported_end,
             is_overtaken: expected.is_overtaken,
+            timeouts: ids(&expected.timeouts),
+            backoffs: ids(&expected.backoffs),
+        }
+    }
+
+    /// A stop takes the place of the next turn. The caller must write `record`.
+    pub(crate) fn postpone_verdict(&self, record: &mut InstanceRecord) {
+        if self.has(Feature::LostSteps) {
+            record.postpone_repair_turn();
         }
     }
 }
@@ -85,16 +107,26 @@ impl TurnCommit {
         mut sorted: SortedActions,
     ) -> SortedActions {
         let Some(mut expected) = self.record.take_repair_turn() else { return sorted };
+        if self.record.is_terminating() && plan.has(Feature::LostSteps) {
+            self.record.repair_mut().postpone_turn(Some(expected.clone()));
+        }
+        let timers = || self.rivals.timers.iter();
+        if self.rivals.has_event() || timers().any(|id| !expected.backoffs.contains(id)) {
+            (expected.is_after_bug, expected.needs_reported_end) = (false, true);
+        }
+        let has_lost = self.rivals.has_event_with_status()
+            || timers().any(|id| expected.timeouts.contains(id));
         let requested = find_requests(&expected.steps, &sorted);
         let ends = sorted.outcome.is_some();
         let has_acted = ends || sorted.actions.iter().any(|(id, _)| !requested.contains_key(id));
         let may_have_ended = expected.needs_reported_end && !self.record.reports_ends();
-        let is_stopped = ends || may_have_ended || (has_acted && !expected.is_after_bug);
+        let is_stopped =
+            ends || has_lost || may_have_ended || (has_acted && !expected.is_after_bug);
         self.reaction = if has_acted { Reaction::NewAction } else { Reaction::None };
 
         let next_event = read::first_position(plan.view, &self.at, self.processed);
         let lacks_events = next_event.is_some_and(|it| it.sequence == expected.sequence);
-        if lacks_events && !has_acted && self.record.reports_ends() {
+        if lacks_events && !has_acted && !has_lost && self.record.reports_ends() {
             // The history does not get the requests, so the code makes them again in the turn with the other events.
             sorted.actions.clear();
             expected.is_overtaken |= self.appended.iter().any(|event| is_fired_timer(event));

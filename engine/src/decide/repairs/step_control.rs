@@ -1,4 +1,4 @@
-//! `ControlStep` lets an operator change one open activity or timer, or drop a queued event.
+//! `ControlStep` lets an operator change one open activity or timer, or drop an external event.
 //!
 //! An activity that waits for a retry of its code has no open attempt. So the command stores the result for the attempt that the
 //! orchestrator requests when the timer of the retry fires. It never fires this timer, because a history cannot tell it from
@@ -9,12 +9,13 @@ use durahub_proto::{Text, wire};
 
 use crate::command::{CompleteActivity, ControlStep, Feature, StepControl};
 use crate::decide::Plan;
-use crate::decide::instances::holds::drop_event;
+use crate::decide::instances::holds::{drop_event, drop_stored_event};
 use crate::decide::instances::turn::TurnCommit;
 use crate::decide::refusals::refusal;
-use crate::event::event_type;
+use crate::event::{EarlyEnd, event_type};
 use crate::repair::{History, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
+use crate::rerun::Rerun;
 use crate::state::tables::{TASKS, TIMERS};
 use crate::state::{
     ActionKey, InstanceKey, InstanceRecord, Intervention, NextAttempt, Request, TaskRecord,
@@ -30,13 +31,21 @@ pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
             .map(|()| Reply::Done)
             .ok_or_else(changed);
     }
+    if command.control() == StepControl::Drop
+        && plan.has(Feature::DroppedEvents)
+        && drop_stored_event(plan, &at, &command).is_some()
+    {
+        return Ok(Reply::Done);
+    }
     let mut record = read::active(plan.view, &at, command.generation).ok_or_else(changed)?;
     let request = match command.control() {
         StepControl::Resend | StepControl::Fire => Request::RunStep,
         StepControl::Complete | StepControl::Fail => Request::AnswerStep,
         StepControl::Drop => Request::Turn,
     };
-    if !record.accepts(request) {
+    let is_refused = command.control() == StepControl::Resend
+        && plan.gate(&at).pass(&record, Rerun::Resend).is_err();
+    if !record.accepts(request) || is_refused {
         return Err(refusal(&at, record.phase()));
     }
     match command.control() {
@@ -116,10 +125,9 @@ fn fire_timer(
     if !plan.predates(Feature::TimerAnswers) {
         plan.hold_retries(at, record, &timer);
     } else {
-        plan.end_retries(at, record, record.next_number());
+        plan.end_retries(at, record, record.next_number(), EarlyEnd::Timer);
     }
-    let fired = wire::TimerFiredEvent { fire_at: timer.fire_at, timer_id: id };
-    plan.add_event(at, record, EventType::TimerFired(fired));
+    plan.add_to_inbox(at, record, timer.fired_event(plan.stamp.now));
     Some(())
 }
 

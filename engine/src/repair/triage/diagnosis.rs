@@ -9,9 +9,10 @@ use crate::repair::failures::{is_step_error, names_failed_step, quotes_a_step};
 use crate::repair::last_steps::LastSteps;
 use crate::repair::preview::{group, merge, receivers_of_messages};
 use crate::repair::{GetRepair, History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind};
+use crate::rerun::{Gate, Rerun};
 use crate::state::message::{ChildRef, ParentRef};
 use crate::state::{
-    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Phase, Rerun, SkipReason, StoredInstance,
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Phase, SkipReason, StoredInstance,
 };
 use crate::view::View;
 
@@ -36,6 +37,9 @@ pub struct GetDiagnosis {
     /// Only version 0.1.2 sets this field: a second reference with which the child counts.
     #[prost(message, optional, tag = "6")]
     pub earlier_link: Option<ChildRef>,
+    /// The command set that all nodes know, and that the commands will state.
+    #[prost(uint32, tag = "7")]
+    pub command_set: u32,
 }
 
 /// Response to [`GetDiagnosis`].
@@ -89,6 +93,9 @@ pub struct Diagnosis {
     /// What happens to its external events if it starts over.
     #[prost(message, repeated, tag = "16")]
     pub events: Vec<StepGroup>,
+    /// Whether this handler starts over only on request, because it has a completed step.
+    #[prost(bool, tag = "17")]
+    pub needs_request: bool,
 }
 
 impl Diagnosis {
@@ -128,6 +135,9 @@ pub struct DiagnosedChild {
     /// Whether a later child has the same name and input, but another id.
     #[prost(bool, tag = "9")]
     pub may_be_retried: bool,
+    /// Whether an earlier repair has asked that it starts over after its compensation.
+    #[prost(bool, tag = "10")]
+    pub awaits_start_over: bool,
 }
 
 /// The state of the step that has started a child.
@@ -158,10 +168,14 @@ impl GetDiagnosis {
             return Diagnosis::default();
         };
         let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
+        let gate = Gate::of_query(view, &self.at, self.command_set);
+        let is_refused = |rerun, reason| gate.pass(&record, rerun).is_err_and(|it| it == reason);
         let mut found = Diagnosis {
             is_match: self.filter.as_ref().is_some_and(|it| it.matches(view, &self.at, &record)),
             is_compensation_handler: record.is_handler() && rules.is_compensation(&record),
-            runs_once: record.obstacle(Rerun::Restart, &rules) == Some(SkipReason::RunsOnce),
+            runs_once: is_refused(Rerun::Restart, SkipReason::RunsOnce),
+            needs_request: record.is_handler()
+                && is_refused(Rerun::HandlerAgain, SkipReason::NeedsStartOver),
             ..Default::default()
         };
         // Whether an ancestor was undone is a question for that ancestor.
@@ -171,15 +185,15 @@ impl GetDiagnosis {
             let history = History::read(view, &self.at, &record);
             let repeats_failed = self.options.repeats_failed || rules.is_compensation(&record);
             let options = RepairOptions { repeats_failed, ..self.options.clone() };
-            self.examine(&history, &record, options, &mut found);
+            self.examine(gate, &history, &record, options, &mut found);
             let receivers = receivers_of_messages(view, &history);
             for child in found.children.iter_mut().filter(|it| it.state() == ChildState::Open) {
                 child.has_message =
                     receivers.contains(&InstanceKey::new(self.at.hub, &child.instance));
             }
         }
-        if let Some(obstacle) = record.obstacle(Rerun::Rewind, &rules) {
-            found.refusal = Some(obstacle.into());
+        if record.is_waived() {
+            found.refusal = Some(SkipReason::Waived.into());
         }
         let mut record = StoredInstance::from(record);
         (record.custom_status, record.next_custom_status, record.tags) = Default::default();
@@ -188,14 +202,17 @@ impl GetDiagnosis {
 
     fn examine(
         &self,
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
         options: RepairOptions,
         found: &mut Diagnosis,
     ) {
         let last = LastSteps::of(history);
-        let rewrite =
-            |is_planned| Rewrite::of_parent(history, record, &options, self.now, &|_| is_planned);
+        let rewrite = |is_planned| {
+            Rewrite::of_parent(gate, history, record, &options, self.now, &|_| is_planned)
+                .map(|(rewrite, _)| rewrite)
+        };
         let own = rewrite(false).and_then(|own| check_use(history, &last, own));
         let rewrite = match own {
             Ok(own) => {
@@ -243,12 +260,13 @@ impl GetDiagnosis {
         if has_had_last_turn(record) {
             found.earlier_steps = earlier_steps(history, found.is_compensation_handler);
             found.events = events_at_start_over(history, record, &options);
-            found.steps = self.effects(history, record, options, &rewrite);
+            found.steps = self.effects(gate, history, record, options, &rewrite);
         }
     }
 
     fn effects(
         &self,
+        gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
         options: RepairOptions,
@@ -267,7 +285,7 @@ impl GetDiagnosis {
         });
         let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
         let overdue = query
-            .overdue_timers(history, record, rewrite)
+            .overdue_timers(gate, history, record, rewrite)
             .filter(|it| history.is_unanswered(&history.steps[*it]));
         let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
         let kept =
@@ -341,7 +359,11 @@ fn events_at_start_over(
 }
 
 fn events(history: &History) -> impl Iterator<Item = (usize, &Step)> {
-    history.steps.iter().enumerate().filter(|(_, step)| step.kind == StepKind::EventReceived)
+    history
+        .steps
+        .iter()
+        .enumerate()
+        .filter(|(_, step)| step.kind == StepKind::EventReceived && !history.is_dropped(step))
 }
 
 /// The effect of these groups has no meaning.
@@ -378,6 +400,7 @@ fn children(
             link: child.link(item),
             state: state.into(),
             is_held: child.held_failure.is_some(),
+            awaits_start_over: child.start_over.is_some(),
             is_earlier: state == ChildState::Open
                 && has_repair_turn
                 && !may_repeat.contains(&number),

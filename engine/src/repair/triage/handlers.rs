@@ -2,6 +2,7 @@
 //!
 //! A handler is a family like any other, so it continues if that covers all its failures. But a handler often catches the failure of
 //! one refund, goes on with the others, and fails at its end. That refund is not among its last steps, so such a handler starts over.
+//! That repeats its other refunds, so the operator must ask for it.
 
 use super::compensation::CompensationState;
 use super::walk::{Gate, Outcome, Walk};
@@ -40,6 +41,9 @@ impl<'a> Walk<'a> {
                 self.visit_children(handler, Gate::Closed(Problem::ParentStays));
                 return Treatment::NeedsPerson(Problem::HandlerHasCompletedChild);
             }
+            None if handler.found.needs_request && !self.family.request.starts_over => {
+                return Treatment::NeedsPerson(Problem::HandlerHasCompletedStep);
+            }
             None => {
                 for steps in handler.found.earlier_steps.iter().cloned() {
                     match steps.effect() {
@@ -48,7 +52,8 @@ impl<'a> Walk<'a> {
                     }
                 }
                 self.announce_events(handler);
-                self.plan(handler, RepairWay::StartOver)
+                let is_requested = handler.found.needs_request;
+                RepairPlan { is_requested, ..self.plan(handler, RepairWay::StartOver) }
             }
         };
         let options = self.family.request.options.clone();

@@ -7,6 +7,7 @@
 //! - this file collects the members, which can be in different partitions;
 //! - [`compensation`] says how far each is undone;
 //! - [`walk`] visits them, [`stopped`] has the table for one that has stopped, and [`handlers`] decides about a failed handler;
+//! - [`waiting_parents`] keeps a failure from a running parent while the child starts over;
 //! - [`outcome`] has the types of the result.
 
 mod compensation;
@@ -14,12 +15,13 @@ mod diagnosis;
 mod handlers;
 mod outcome;
 mod stopped;
+mod waiting_parents;
 mod walk;
 
 pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
 pub use self::outcome::{FamilyPlan, MemberDecision, Problem, Treatment};
 
-use crate::command::RepairOptions;
+use crate::command::{Feature, RepairOptions};
 use crate::read::ListFilter;
 use crate::repair::StepEffect;
 use crate::state::message::ParentRef;
@@ -52,6 +54,14 @@ pub struct FamilyRequest {
     pub now: i64,
     /// Whether the line begins with a handler whose instance may have run again.
     pub is_outdated: bool,
+    /// The command set that all nodes know.
+    pub command_set: u32,
+}
+
+impl FamilyRequest {
+    fn has(&self, feature: Feature) -> bool {
+        self.command_set >= feature.command_set()
+    }
 }
 
 /// Collects the members of a family. The caller passes the answers to [`Family::queries`] to [`Family::add`], in their order,
@@ -72,6 +82,8 @@ struct Member {
     level: usize,
     /// Whether the operator has chosen it, or one of its ancestors.
     is_chosen: bool,
+    /// Whether the code of its parent gets its failure as soon as its compensation has completed.
+    has_waiting_parent: bool,
     found: Diagnosis,
     /// The record of `found`.
     record: Option<InstanceRecord>,
@@ -108,7 +120,7 @@ impl Family {
 
     /// Returns the queries that have no answer yet.
     pub fn queries(&self) -> Vec<GetDiagnosis> {
-        let FamilyRequest { hub, ref options, now, ref filter, .. } = self.request;
+        let FamilyRequest { hub, ref options, now, ref filter, command_set, .. } = self.request;
         let query = |member: &Member| GetDiagnosis {
             at: InstanceKey::new(hub, &member.id),
             parent: member.parent.clone(),
@@ -116,6 +128,7 @@ impl Family {
             now,
             filter: filter.clone(),
             earlier_link: None,
+            command_set,
         };
         self.members[self.answered..].iter().map(query).collect()
     }
@@ -146,7 +159,16 @@ impl Family {
             children.push((is_wanted && fits).then(|| {
                 let parent = Some(ParentRef { instance: id.clone(), link: child.link });
                 let id = child.instance.clone();
-                self.push(Member { id, parent, level, is_chosen, ..Default::default() })
+                let has_waiting_parent =
+                    child.is_held && record.as_ref().is_some_and(|it| it.phase() == Phase::Active);
+                self.push(Member {
+                    id,
+                    parent,
+                    level,
+                    is_chosen,
+                    has_waiting_parent,
+                    ..Default::default()
+                })
             }));
         }
         let handler = record.as_ref().and_then(InstanceRecord::due_handler).cloned();

@@ -10,7 +10,9 @@ use crate::state::SkipReason;
 /// One pass of the repair of a family.
 #[derive(Clone, Default)]
 pub struct FamilyPlan {
-    /// The commands of the pass. None depends on another.
+    /// The commands that must come first: they tell running parents which children start over after their compensations.
+    pub announcements: Vec<RepairFamily>,
+    /// The other commands of the pass. None depends on another.
     pub commands: Vec<RepairFamily>,
     /// What happens to each chosen orchestration that has not completed, and to the ancestors that go on.
     pub decisions: Vec<MemberDecision>,
@@ -133,8 +135,10 @@ pub enum Problem {
     Compensated,
     /// See [`SkipReason::EarlierOpenStep`].
     EarlierOpenStep,
-    /// See [`SkipReason::TimedOut`]. Like the next two, this can also hold for its running parent.
+    /// See [`SkipReason::TimedOut`]. Like the next three, this can also hold for its running parent.
     TimedOut,
+    /// See [`SkipReason::Overtaken`].
+    Overtaken,
     /// See [`SkipReason::MixedSteps`].
     MixedSteps,
     /// See [`SkipReason::MayHaveEnded`].
@@ -161,6 +165,8 @@ pub enum Problem {
     HandlerLost,
     /// Its handler would have to start over, which would repeat a completed child.
     HandlerHasCompletedChild,
+    /// The same for another completed step, and the operator has not asked for that.
+    HandlerHasCompletedStep,
     /// It is a handler whose instance may have run again.
     OutdatedHandler,
     /// Starting over would repeat a completed descendant.
@@ -198,6 +204,7 @@ impl Problem {
             SkipReason::NewSteps => Problem::Compensated,
             SkipReason::EarlierOpenStep => Problem::EarlierOpenStep,
             SkipReason::TimedOut => Problem::TimedOut,
+            SkipReason::Overtaken => Problem::Overtaken,
             SkipReason::MixedSteps => Problem::MixedSteps,
             SkipReason::MayHaveEnded => Problem::MayHaveEnded,
             SkipReason::EventsDropped => Problem::EventsDropped,

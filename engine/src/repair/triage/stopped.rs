@@ -3,7 +3,7 @@
 use super::compensation::{CompensationState, Readiness};
 use super::walk::{Gate, Outcome, Walk};
 use super::{Family, Member, Problem, Treatment};
-use crate::command::RepairWay;
+use crate::command::{Feature, RepairWay};
 use crate::repair::{StepEffect, StepGroup};
 use crate::state::{InstanceRecord, Phase};
 
@@ -23,6 +23,8 @@ struct Facts<'a> {
     start_over: Result<Readiness, Problem>,
     /// Whether the operator has asked for that, and nothing forbids it.
     starts_over: bool,
+    /// Whether the handlers of its descendants must complete first. Its own handler would let its parent get the failure.
+    follows_descendants: bool,
 }
 
 /// What the table chooses.
@@ -65,6 +67,7 @@ impl<'a> Facts<'a> {
             Gate::Open if record.kept().dropped() > 0 => Err(Problem::EventsDropped),
             Gate::Open => family.check_descendants(member),
         };
+        let starts_over = family.request.starts_over && is_compensated && start_over.is_ok();
         Facts {
             compensation,
             has_failed: record.phase() == Phase::Failed,
@@ -74,7 +77,10 @@ impl<'a> Facts<'a> {
             is_unneeded: gate == Gate::Unneeded,
             is_compensated,
             start_over,
-            starts_over: family.request.starts_over && is_compensated && start_over.is_ok(),
+            starts_over,
+            follows_descendants: starts_over
+                && member.has_waiting_parent
+                && start_over == Ok(Readiness::AfterHandlers),
         }
     }
 
@@ -88,6 +94,7 @@ impl<'a> Facts<'a> {
             CompensationState::Due(_) if self.is_repaired => {
                 Row::Gets(NeedsPerson(Problem::FailedAgain))
             }
+            CompensationState::Due(_) if self.follows_descendants => Row::Gets(Waits),
             CompensationState::Due(handler) => Row::RunsHandler(handler),
             CompensationState::Unclear(problem) if self.is_unfinished => {
                 Row::Gets(NeedsPerson(problem))
@@ -149,14 +156,17 @@ impl<'a> Walk<'a> {
         self.announce_events(member);
     }
 
-    /// A new first turn replaces the descendants, with all their events.
+    /// A new first turn replaces the descendants, which get their unseen events too.
     pub(super) fn announce_events(&mut self, member: &Member) {
         self.result.steps.extend(member.found.events.iter().cloned());
+        let loses_all = !self.family.request.has(Feature::LateArrivals);
         let mut descendants: Vec<_> = member.children.iter().flatten().collect();
         while let Some(descendant) = descendants.pop().map(|it| &self.family.members[*it]) {
-            let dropped =
-                |it: &StepGroup| StepGroup { effect: StepEffect::Dropped.into(), ..it.clone() };
-            self.result.steps.extend(descendant.found.events.iter().map(dropped));
+            let events = descendant.found.events.iter().cloned();
+            self.result.steps.extend(events.map(|it| match loses_all {
+                true => StepGroup { effect: StepEffect::Dropped.into(), ..it },
+                false => it,
+            }));
             descendants.extend(descendant.children.iter().flatten());
         }
     }

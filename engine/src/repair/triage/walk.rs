@@ -103,6 +103,7 @@ impl<'a> Walk<'a> {
             Some(SkipReason::OpenStep) => Gate::Closed(Problem::ParentIsBusy),
             Some(
                 reason @ (SkipReason::TimedOut
+                | SkipReason::Overtaken
                 | SkipReason::MixedSteps
                 | SkipReason::MayHaveEnded
                 | SkipReason::TooManyEvents),
@@ -112,7 +113,9 @@ impl<'a> Walk<'a> {
         if member.found.is_compensation_handler && self.family.is_repaired(record) {
             self.note(member, Treatment::Waits, false);
         }
+        let first = self.result.decisions.len();
         let children = self.visit_children(member, gate);
+        self.await_start_overs(member, gate, first);
         if !children.planned.is_empty() {
             let plan = self.continue_with(member, RepairWay::TakeBack, children);
             let options = self.family.request.options.clone();
@@ -237,15 +240,6 @@ impl<'a> Walk<'a> {
             let is_well = matches!(phase, Some(Phase::Active | Phase::Completed));
             let outcome = self.visit(member, own_gate);
             self.name_causes_in_parent(member, parent, own_gate);
-            let is_handler_rerun = |it: &MemberDecision| {
-                it.instance == member.id && it.treatment == Treatment::HandlerRunsAgain
-            };
-            if child.is_held
-                && is_running
-                && self.result.decisions.last().is_some_and(is_handler_rerun)
-            {
-                self.result.waiting_parents.insert(parent.id.clone());
-            }
             let plan = match outcome {
                 Outcome::Plan(plan) => plan,
                 _ if own_gate != Gate::Open => continue,
@@ -272,7 +266,10 @@ impl<'a> Walk<'a> {
         let Gate::Closed(problem) = gate else { return };
         let causes = match problem {
             Problem::ParentWentOn => &parent.found.later_steps,
-            Problem::TimedOut | Problem::MixedSteps | Problem::MayHaveEnded => &parent.found.causes,
+            Problem::TimedOut
+            | Problem::Overtaken
+            | Problem::MixedSteps
+            | Problem::MayHaveEnded => &parent.found.causes,
             _ => return,
         };
         let is_kept = |it: &&mut MemberDecision| {
@@ -290,6 +287,7 @@ impl<'a> Walk<'a> {
             children: Vec::new(),
             time: self.family.request.now.max(self.family.request.attempt),
             job: self.family.request.job,
+            is_requested: false,
         }
     }
 

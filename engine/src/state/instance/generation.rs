@@ -19,6 +19,7 @@ pub(super) struct Generation {
     pub(super) interventions: Interventions,
     pub(super) kept: KeptEvents,
     pub(super) keeps_activities: bool,
+    pub(super) message_bytes: u64,
     pub(super) undone_with: String,
 }
 
@@ -55,6 +56,15 @@ impl InstanceRecord {
     /// The field `CompleteTurn::keeps_activities` of the last turn.
     pub(crate) fn keeps_activities(&self) -> bool {
         self.generation.keeps_activities
+    }
+
+    /// The field `CompleteTurn::message_bytes` of the last turn that has begun a timer.
+    pub(crate) fn message_bytes(&self) -> u64 {
+        self.generation.message_bytes
+    }
+
+    pub(crate) fn note_message_bytes(&mut self, bytes: u64) {
+        self.generation.message_bytes = bytes;
     }
 
     /// Id of the ancestor whose compensation includes the steps of this generation. Empty if there is none.
@@ -137,6 +147,7 @@ impl InstanceRecord {
 
     /// Whether a rewind has begun the current generation.
     pub fn is_rewound(&self) -> bool {
-        self.repair().is_rewinding() || !self.history().hidden().is_empty()
+        self.repair().is_rewinding()
+            || self.history().hidden().len() > self.history().dropped().len()
     }
 }

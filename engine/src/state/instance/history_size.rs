@@ -9,6 +9,9 @@ pub struct HistorySize {
     pub(super) bytes: u64,
     pub(super) last_chunk: u32,
     pub(super) hidden: Vec<u32>,
+    pub(super) dropped: Vec<u32>,
+    /// Size of the inputs of activities and children.
+    pub(super) omitted_bytes: u64,
 }
 
 impl HistorySize {
@@ -22,6 +25,11 @@ impl HistorySize {
         self.bytes
     }
 
+    /// Size of the events in a turn, which lacks the inputs of the activities and children (R3.24).
+    pub fn sent_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.omitted_bytes)
+    }
+
     /// Index of the first event in the last row.
     pub fn last_chunk(&self) -> u32 {
         self.last_chunk
@@ -30,6 +38,21 @@ impl HistorySize {
     /// Indices of the events that workers do not receive, in ascending order (R4.82).
     pub fn hidden(&self) -> &[u32] {
         &self.hidden
+    }
+
+    /// Indices of the external events that an operator has dropped. They are hidden too.
+    pub fn dropped(&self) -> &[u32] {
+        &self.dropped
+    }
+
+    pub(crate) fn event_dropped(&mut self, index: u32) {
+        self.dropped.push(index);
+        self.hidden.insert(self.hidden.partition_point(|it| *it < index), index);
+    }
+
+    /// The history gets the inputs of activities or children.
+    pub(crate) fn count_inputs(&mut self, bytes: u64) {
+        self.omitted_bytes += bytes;
     }
 
     pub(crate) fn row_appended(&mut self, row: &[Bytes]) {

@@ -291,15 +291,37 @@ impl InstanceRecord {
         }
     }
 
+    /// The code gets no further turn, so a reset must give the verdict of the last repair another one.
+    pub(crate) fn postpone_repair_turn(&mut self) {
+        if let Some(turn) = self.take_repair_turn() {
+            self.generation.repair.postpone_turn(Some(turn));
+        }
+    }
+
+    /// What the last repair expects of a turn, until one has given the verdict.
+    pub(crate) fn due_repair_turn(&self) -> Option<&RepairTurn> {
+        let next = self.life.code().and_then(|code| code.repair_turn.as_deref());
+        next.or(self.generation.repair.postponed_turn.as_deref())
+    }
+
     /// A cancellation or a termination has arrived after a failure.
     pub(crate) fn stop_late(&mut self, stop: LateStop) {
+        self.set_late_stop(Some(stop));
+    }
+
+    /// A reset to the end has taken that termination back.
+    pub(crate) fn take_late_stop_back(&mut self) {
+        self.set_late_stop(None);
+    }
+
+    fn set_late_stop(&mut self, stop: Option<LateStop>) {
         if let Life::Cancelling { late_stop, .. }
         | Life::Stopping { late_stop, .. }
         | Life::Compensating { late_stop, .. }
         | Life::Failed { late_stop, .. }
         | Life::Cancelled { late_stop, .. } = &mut self.life
         {
-            *late_stop = Some(stop);
+            *late_stop = stop;
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::state::RepairTurn;
+
 /// The methods with the same names explain the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RepairState {
@@ -11,6 +13,8 @@ pub struct RepairState {
     pub(super) renewed_timers: BTreeMap<i32, i64>,
     /// Whether a child has a [`deferred`](crate::state::ChildRecord::deferred) message.
     pub(super) has_deferred_children: bool,
+    /// Set if a stop has come before the verdict of the repair.
+    pub(super) postponed_turn: Option<Box<RepairTurn>>,
 }
 
 impl RepairState {
@@ -37,6 +41,11 @@ impl RepairState {
     /// `executionRewound` has left the inbox.
     pub(crate) fn end_rewinding(&mut self) {
         self.is_rewinding = false;
+    }
+
+    /// A stop takes the place of this turn. With `None`, the code has given its verdict after all.
+    pub(crate) fn postpone_turn(&mut self, turn: Option<Box<RepairTurn>>) {
+        self.postponed_turn = turn;
     }
 
     pub(crate) fn requests_removed(&mut self) {

@@ -1,4 +1,4 @@
-//! Which activities of a generation the server may still retry. `decide/instances/timer_answers.rs` has the rules.
+//! Which activities of a generation the server may still retry. `decide/instances/lost_steps.rs` has the rules.
 //!
 //! An order races `pay` against a timeout. When the timer fires, all retries wait. The turn of that timer then ends the retries of
 //! `pay`, because the code may have given it up.
@@ -6,8 +6,9 @@
 /// Each number is that of a step (`ActionKey::number`).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Retries {
-    /// A timer may have won a race against the activities with lower numbers, so the server does not retry them.
+    /// A timer or an event may have won a race against the steps with lower numbers, so the server does not retry them.
     pub(super) ended_below: u64,
+    pub(super) is_ended_by_event: bool,
     /// Task ids of the activities that a repair has sent again, although a timer may have won a race against them.
     pub(super) overtaken_tasks: Vec<i32>,
     pub(super) unanswered_timer: Option<u64>,
@@ -61,7 +62,12 @@ impl Retries {
         self.overtaken_tasks = task_ids;
     }
 
-    pub(crate) fn end_below(&mut self, number: u64) {
-        self.ended_below = number;
+    /// Whether an event has last ended retries, and not a timer.
+    pub(crate) fn is_ended_by_event(&self) -> bool {
+        self.is_ended_by_event
+    }
+
+    pub(crate) fn end_below(&mut self, number: u64, is_event: bool) {
+        (self.ended_below, self.is_ended_by_event) = (number, is_event);
     }
 }

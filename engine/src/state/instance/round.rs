@@ -22,6 +22,7 @@ pub(super) struct Round {
     pub(super) earlier_handlers: Vec<String>,
     /// Size of the reports in the records of the children, in bytes.
     pub(super) report_bytes: u64,
+    pub(super) run_since: u64,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -80,6 +81,21 @@ impl InstanceRecord {
 
     pub(crate) fn take_termination_cascade(&mut self) -> Option<TerminationCascade> {
         self.round.termination_cascade.take()
+    }
+
+    /// The first generation of this round since its last reset. To start a child of that or a later generation again is a retry.
+    /// 0 until a repair, a rewind or a reset.
+    pub(crate) fn run_since(&self) -> u64 {
+        self.round.run_since
+    }
+
+    /// The value of [`InstanceRecord::run_since`] for a successor that goes on with this run.
+    pub(crate) fn first_generation_of_run(&self) -> u64 {
+        if self.round.run_since == 0 { self.generation() } else { self.round.run_since }
+    }
+
+    pub(crate) fn continue_run_since(&mut self, generation: u64) {
+        self.round.run_since = generation;
     }
 
     /// Instance ids of the last handlers from before a repair, the newest first.

@@ -199,6 +199,18 @@ pub struct StoredInstance {
     pub(crate) kept_generations: Vec<EarlierExecution>,
     #[prost(message, repeated, tag = "131")]
     pub(crate) replaced_runs: Vec<EarlierExecution>,
+    #[prost(uint64, tag = "132")]
+    pub(crate) run_since: u64,
+    #[prost(message, optional, boxed, tag = "133")]
+    pub(crate) postponed_turn: Option<Box<RepairTurn>>,
+    #[prost(bool, tag = "134")]
+    pub(crate) is_ended_by_event: bool,
+    #[prost(uint64, tag = "135")]
+    pub(crate) omitted_bytes: u64,
+    #[prost(uint64, tag = "136")]
+    pub(crate) message_bytes: u64,
+    #[prost(uint32, repeated, tag = "137")]
+    pub(crate) dropped_from_history: Vec<u32>,
 }
 
 #[cfg(feature = "testing")]
@@ -218,11 +230,16 @@ impl Value for InstanceRecord {
     }
 
     fn to_row(&self) -> Bytes {
-        StoredInstance::from(self.clone()).to_row()
+        self.clone().into_row()
     }
 }
 
 impl InstanceRecord {
+    /// Like `to_row`, without a copy.
+    pub(crate) fn into_row(self) -> Bytes {
+        StoredInstance::from(self).to_row()
+    }
+
     /// The size of its row.
     pub(crate) fn stored_bytes(&self) -> usize {
         StoredInstance::from(self.clone()).encoded_len()
@@ -389,12 +406,14 @@ impl From<StoredInstance> for InstanceRecord {
                 termination_cascade: stored.termination_cascade,
                 earlier_handlers: stored.earlier_handlers,
                 report_bytes: stored.report_bytes,
+                run_since: stored.run_since,
             },
             generation: Generation {
                 number: stored.generation,
                 execution_id: stored.execution_id,
                 updated: stored.updated,
                 keeps_activities: stored.keeps_activities,
+                message_bytes: stored.message_bytes,
                 undone_with: stored.undone_with,
 
                 history: HistorySize {
@@ -402,6 +421,8 @@ impl From<StoredInstance> for InstanceRecord {
                     bytes: stored.history_bytes,
                     last_chunk: stored.last_chunk,
                     hidden: stored.hidden,
+                    dropped: stored.dropped_from_history,
+                    omitted_bytes: stored.omitted_bytes,
                 },
                 events: ExternalEvents {
                     unprocessed: stored.raised_events,
@@ -416,6 +437,7 @@ impl From<StoredInstance> for InstanceRecord {
                 },
                 retries: Retries {
                     ended_below: stored.retries_from,
+                    is_ended_by_event: stored.is_ended_by_event,
                     overtaken_tasks: stored.overtaken_tasks,
                     unanswered_timer: stored.unanswered_timer,
                     overtaken_below: stored.overtaken_below,
@@ -425,6 +447,7 @@ impl From<StoredInstance> for InstanceRecord {
                     lacks_requests: stored.lacks_requests,
                     renewed_timers: stored.renewed_timers,
                     has_deferred_children: stored.has_deferred_children,
+                    postponed_turn: stored.postponed_turn,
                 },
                 interventions: Interventions {
                     made: stored.interventions,
@@ -504,15 +527,19 @@ impl From<InstanceRecord> for StoredInstance {
             termination_cascade: round.termination_cascade,
             earlier_handlers: round.earlier_handlers,
             report_bytes: round.report_bytes,
+            run_since: round.run_since,
             generation: generation.number,
             execution_id: generation.execution_id,
             updated: generation.updated,
             keeps_activities: generation.keeps_activities,
+            message_bytes: generation.message_bytes,
             undone_with: generation.undone_with,
             history_events: history.events,
             history_bytes: history.bytes,
             last_chunk: history.last_chunk,
             hidden: history.hidden,
+            dropped_from_history: history.dropped,
+            omitted_bytes: history.omitted_bytes,
             raised_events: events.unprocessed,
             event_bytes: events.bytes,
             backlog: events.backlog,
@@ -521,6 +548,7 @@ impl From<InstanceRecord> for StoredInstance {
             calls_since: steps.calls_since,
             critical_section: steps.critical_section,
             retries_from: retries.ended_below,
+            is_ended_by_event: retries.is_ended_by_event,
             overtaken_tasks: retries.overtaken_tasks,
             unanswered_timer: retries.unanswered_timer,
             overtaken_below: retries.overtaken_below,
@@ -528,6 +556,7 @@ impl From<InstanceRecord> for StoredInstance {
             lacks_requests: repair.lacks_requests,
             renewed_timers: repair.renewed_timers,
             has_deferred_children: repair.has_deferred_children,
+            postponed_turn: repair.postponed_turn,
             interventions: interventions.made,
             next_attempts: interventions.next_attempts,
             kept_events: kept.count,

@@ -1,6 +1,7 @@
 //! The ways in which a generation begins, and what it takes over from the last one.
 //!
-//! Each function names the groups of the record that stay. So a new field needs only the right group.
+//! Each function names the groups of the record that stay. So a new field needs only the right group. A successor that runs
+//! steps a second time needs a [`Clearance`] from the gate.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,7 @@ use super::{
     EARLIER_EXECUTIONS_MAX, EarlierExecutions, HandlerRole, HistorySize, Identity, Indexed,
     InstanceRecord, Phase,
 };
+use crate::rerun::Clearance;
 
 /// What tells a generation from all others.
 pub(crate) struct NewGeneration {
@@ -53,7 +55,11 @@ impl InstanceRecord {
     }
 
     /// Returns the executions that a new orchestration with the same id lists. It takes over nothing else.
-    pub(crate) fn into_executions_for(self, successor: Successor) -> EarlierExecutions {
+    pub(crate) fn into_executions_for(
+        self,
+        successor: Successor,
+        _: Clearance,
+    ) -> EarlierExecutions {
         let EarlierExecutions { predecessors, kept_generations, replaced_runs } = self.earlier;
         match successor {
             Successor::Replacement => EarlierExecutions { replaced_runs, ..Default::default() },
@@ -95,7 +101,7 @@ impl InstanceRecord {
     }
 
     /// Begins the generation of a repair, a rewind or a reset. The caller must give it its history.
-    pub(crate) fn repaired(mut self, next: NewGeneration) -> InstanceRecord {
+    pub(crate) fn repaired(mut self, next: NewGeneration, _: Clearance) -> InstanceRecord {
         if let Some(handler) = self.handler().cloned() {
             if handler.undoes && !handler.has_begun_step {
                 remember(&mut self.progress.waived_handlers, handler.instance.clone());
@@ -119,8 +125,8 @@ impl InstanceRecord {
     }
 
     /// Like [`InstanceRecord::repaired`], for a generation that begins with its first turn, and so has no custom status and no children.
-    pub(crate) fn started_over(self, next: NewGeneration) -> InstanceRecord {
-        let mut record = self.repaired(next);
+    pub(crate) fn started_over(self, next: NewGeneration, clearance: Clearance) -> InstanceRecord {
+        let mut record = self.repaired(next, clearance);
         record.progress.custom_status = None;
         record.round.next_custom_status = None;
         record.round.report_bytes = 0;

@@ -132,7 +132,7 @@ fn a_parent_gets_the_failure_after_the_compensation_and_no_rewind_continues_this
 }
 
 #[test]
-fn superseded_attempts_and_children_that_start_anew_do_not_prevent_a_rewind() {
+fn superseded_attempts_and_stopped_children_do_not_prevent_a_rewind() {
     let mut partition = with_handler("c", true);
     partition.answer("a", vec![child(1, "first")]);
     partition.answer("first", end(Failed));
@@ -142,7 +142,7 @@ fn superseded_attempts_and_children_that_start_anew_do_not_prevent_a_rewind() {
     partition.undo("second");
     partition.answer("a", vec![fail("TaskFailedError")]);
     partition.try_repair(None).unwrap();
-    assert_eq!(partition.settled("second").status(), OrchestrationStatus::Pending);
+    assert_eq!(partition.settled("second").status(), Terminated, "its stop is final");
 }
 
 #[test]

@@ -29,7 +29,15 @@ pub(crate) fn plan_family<'a>(
 pub(super) fn request(line: &[&str], starts_over: bool, attempt: i64) -> FamilyRequest {
     let line = line.iter().map(|it| (*it).to_owned()).collect();
     let options = RepairOptions { has_repair_turn: true, ..Default::default() };
-    FamilyRequest { hub: HUB, line, starts_over, attempt, options, ..Default::default() }
+    FamilyRequest {
+        hub: HUB,
+        line,
+        starts_over,
+        attempt,
+        options,
+        command_set: command::COMMAND_SET,
+        ..Default::default()
+    }
 }
 
 impl TestPartition {
@@ -44,7 +52,7 @@ impl TestPartition {
     }
 
     pub(super) fn execute(&mut self, plan: FamilyPlan) {
-        for command in plan.commands {
+        for command in plan.announcements.into_iter().chain(plan.commands) {
             assert!(self.propose(Command::RepairFamily(command)).is_ok());
         }
         self.settle();
@@ -123,7 +131,8 @@ fn each_child_gets_its_row_whether_the_parent_runs_or_has_failed() {
         let second = [("due", Waits), ("undone", StartsOver), ("a", Continues)];
         partition.pass(request(&["a"], true, 2), &second);
         partition.answer(&handler, end(Completed));
-        partition.pass(request(&["a"], true, 2), &[("due", StartsOver), ("a", Continues)]);
+        // The pass has announced that `due` starts over, so the end of its handler is enough.
+        partition.pass(request(&["a"], true, 2), &[]);
 
         let restarted = partition.record("due");
         assert_eq!(
@@ -365,11 +374,12 @@ fn a_handler_is_rewound_only_if_that_repeats_all_its_failed_steps() {
             partition.run_batch("@e@1", "2");
         }
         partition.answer(&handler, vec![fail("RuntimeError")]);
-        let preview = partition.plan_pass(request(&["a"], false, 1));
+        let rerun = || request(&["a"], goes_on_after_failure, 1);
+        let preview = partition.plan_pass(rerun());
         let refunds = preview.steps.iter().filter(|it| it.effect() == StepEffect::Repeats);
         assert_eq!(refunds.count(), 1);
         assert_eq!(preview.handler_steps.len(), usize::from(goes_on_after_failure));
-        partition.pass(request(&["a"], false, 1), &[("a", HandlerRunsAgain)]);
+        partition.pass(rerun(), &[("a", HandlerRunsAgain)]);
         let record = partition.record(&handler);
         assert_eq!(
             (record.history().events() == 0, record.earlier().predecessors().len()),

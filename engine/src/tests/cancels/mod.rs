@@ -10,6 +10,7 @@ mod once;
 mod races;
 mod repair_turns;
 mod replacements;
+mod stops;
 mod to_end;
 mod unawaited;
 mod waiting_parents;

@@ -4,9 +4,10 @@ use OrchestrationStatus::{Pending, Suspended};
 
 use super::*;
 use crate::command::{CompleteActivity, Purge, PurgeTarget, RepairOptions};
-use crate::repair::StepEffect::{Arrives, FiresAtOnce, SentAgain};
+use crate::repair::StepEffect::{Arrives, SentAgain};
 use crate::repair::{StepEffect, StepRef};
 use crate::state::SkipReason;
+use crate::state::tables::TIMERS;
 use crate::tests::repairs::partition::error;
 use crate::time::timestamp;
 
@@ -39,20 +40,23 @@ fn results_stay_events_arrive_in_order_and_only_an_open_activity_runs_again() {
     partition.complete_activity(&activities[0], "paid");
     partition.raise_event("a", "before");
     partition.terminate_a(false);
+    let time_left = 10 * SECOND - partition.record("a").completed().unwrap();
     partition.raise_event("a", "in time");
     partition.wait(20);
     partition.raise_event("a", "late");
 
     let mut effects = partition.reset_to_end().unwrap();
     effects.sort();
-    assert_eq!(
-        effects,
-        [(SentAgain, 1), (FiresAtOnce, 2), (Arrives, 3), (Arrives, 5), (Arrives, 6)]
-    );
+    assert_eq!(effects, [(SentAgain, 1), (Arrives, 3), (Arrives, 5), (Arrives, 6)]);
     let news = partition.news();
-    assert!(news[0].starts_with("TaskCompleted") && news[3].starts_with("TimerFired"), "{news:?}");
-    let events = [&news[1], &news[2], &news[4]];
-    assert_eq!(events, ["EventRaised#-1 before", "EventRaised#-1 in time", "EventRaised#-1 late"]);
+    assert!(news[0].starts_with("TaskCompleted"), "{news:?}");
+    assert_eq!(
+        news[1..],
+        ["EventRaised#-1 before", "EventRaised#-1 in time", "EventRaised#-1 late"]
+    );
+    let timers = TIMERS.with(()).rows(&partition.rows);
+    let error = timers[0].1.due - partition.now - time_left;
+    assert!(error.abs() < SECOND / 1000, "the timer is off by {error} ns");
     partition.check_replay();
 }
 

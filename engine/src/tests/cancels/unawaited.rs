@@ -49,17 +49,15 @@ fn the_command_says_whether_they_run() {
 }
 
 #[test]
-fn they_outlast_a_new_start_and_retention_waits_for_them() {
+fn they_outlast_a_new_start_but_not_the_retention() {
     let mut partition = TestPartition::upgraded();
     let first = partition.leave_activity(Completed, true);
     partition.start(start_request("a"));
     let second = partition.leave_activity(ContinuedAsNew, true);
     partition.leave_activity(Failed, true);
-    for mail in [second, first] {
-        assert!(!partition.propose(purge(true)).has_changes());
-        assert!(partition.complete_activity(&mail, "").is_ok());
-    }
+    assert!(partition.complete_activity(&first, "").is_ok());
     assert!(partition.propose(purge(true)).has_changes());
+    assert!(!partition.complete_activity(&second, "").is_ok());
 }
 
 #[test]

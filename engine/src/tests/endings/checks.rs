@@ -47,6 +47,9 @@ impl EndingSimulation {
             if self.has(Feature::ReplacedRuns) {
                 self.check_replacement(instance, old, new);
             }
+            if self.has(Feature::FinalStops) {
+                self.check_retry(instance, old, new);
+            }
             if old.generation() == new.generation() {
                 check_generation(instance, old, new, &self.state.have_ended);
                 self.count_changes(old, new);
@@ -80,6 +83,17 @@ impl EndingSimulation {
         let is_replaced = old.created() != new.created();
         let runs_once = self.state.rules.runs_once(old) && old.phase() == Phase::Completed;
         assert!(!(runs_once && is_replaced), "{instance} has run twice (S25)");
+    }
+
+    /// One generation of a parent never replaces a child that a client has stopped.
+    fn check_retry(&mut self, instance: &str, old: &InstanceRecord, new: &InstanceRecord) {
+        let parent = |it: &InstanceRecord| {
+            it.parent_ref().map(|parent| (parent.instance, parent.link.generation))
+        };
+        if old.created() != new.created() && parent(old).is_some() && parent(old) == parent(new) {
+            self.counts.add("retry of a child", 1);
+            assert!(!old.is_stopped_by_client(), "the stopped {instance} runs again (S27)");
+        }
     }
 
     /// No retention runs here, so the history of a failed run outlasts each start that takes its id.

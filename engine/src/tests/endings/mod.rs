@@ -48,8 +48,10 @@ fn every_orchestration_ends_in_the_right_order() {
         ("dropped event", 20),
         ("kept generation", 50),
         ("replaced run", 20),
+        ("retry of a child", 20),
+        ("dropped stored event", 5),
     ];
-    run_cases(450, &required, |seed| {
+    run_cases(800, &required, |seed| {
         let mut simulation = EndingSimulation::with_seed(seed, command_set_of(seed));
         simulation.run();
         simulation.counts
@@ -68,6 +70,7 @@ struct Endings {
     turns: Vec<TurnId>,
     /// All activities that workers have received.
     activities: Vec<ActionKey>,
+    task_ids: BTreeMap<ActionKey, i32>,
     rules: EndRules,
 }
 

@@ -55,6 +55,13 @@ impl EndingSimulation {
         };
         if self.request(&instance, Command::Repair(reset)).is_ok() {
             self.counts.add("reset to the end", 1);
+            // After a failure, the reset only removes the stored termination.
+            if let Some(stop) = old.late_stop() {
+                let new = self.record(&instance).unwrap();
+                assert!(!stop.is_cancellation, "{instance} has lost its cancellation");
+                assert_eq!((new.phase(), new.late_stop()), (old.phase(), None), "{instance}");
+                return;
+            }
             assert!(old.requested_cancel().is_none(), "the cancelled {instance} goes on");
             assert!(
                 !old.handler().is_some_and(|it| it.has_begun_step),
@@ -66,7 +73,12 @@ impl EndingSimulation {
     fn drop_an_event(&mut self) {
         let instance = self.random_instance();
         let wanted = StepRef { number: None, name: (*self.random.pick(&["note", "add"])).into() };
-        let found = FindQueuedEvents { at: key(&instance), wanted }.run(self.rows_of(&instance));
+        let found = FindQueuedEvents {
+            at: key(&instance),
+            wanted,
+            includes_stored: self.has(Feature::DroppedEvents),
+        }
+        .run(self.rows_of(&instance));
         let Some(event) = found.events.last() else { return };
         let command = ControlStep {
             hub: HUB,
@@ -74,10 +86,14 @@ impl EndingSimulation {
             generation: self.record(&instance).unwrap_or_default().generation(),
             control: StepControl::Drop.into(),
             event_hash: event.hash,
+            step: if event.is_stored { event.number } else { 0 },
             ..Default::default()
         };
         let is_dropped = self.request(&instance, Command::ControlStep(command)).is_ok();
-        self.counts.add("dropped event", u64::from(is_dropped));
+        self.counts.add(
+            if event.is_stored { "dropped stored event" } else { "dropped event" },
+            u64::from(is_dropped),
+        );
     }
 
     /// The engine must accept each command of a fresh plan, or a repair would repeat its pass for ever.
@@ -93,11 +109,12 @@ impl EndingSimulation {
             starts_over: !self.random.one_in(4),
             attempt: self.now + *self.random.pick(&[1, 1, 1, -30 * SECOND]),
             now: self.now,
+            command_set: self.command_set,
             ..Default::default()
         };
-        let commands = plan_family(request, |instance| self.rows_of(instance)).commands;
+        let plan = plan_family(request, |instance| self.rows_of(instance));
         let is_fresh = self.random.one_in(2);
-        for command in commands {
+        for command in plan.announcements.into_iter().chain(plan.commands) {
             if !is_fresh {
                 self.run_worker();
                 self.random_delivery_step(20);
@@ -140,7 +157,7 @@ impl EndingSimulation {
             }
         }
         let generation = record.generation();
-        RepairPlan { way: way.into(), generation, children, time: self.now, job: 0 }
+        RepairPlan { way: way.into(), generation, children, time: self.now, ..Default::default() }
     }
 
     fn waive_a_handler(&mut self) {

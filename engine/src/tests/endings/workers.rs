@@ -12,6 +12,7 @@ use crate::command::{
     TurnId, WithdrawActivities, WithdrawAttempt,
 };
 use crate::event::failure;
+use crate::state::Phase;
 use crate::state::tables::TASKS;
 use crate::tests::builders::{complete, event_type, key, task_id};
 use crate::tests::partition::next_turn;
@@ -73,6 +74,8 @@ impl EndingSimulation {
                 keeps_activities: self.has(Feature::UnawaitedActivities) && self.random.one_in(2),
                 reports_ends: self.has(Feature::RepairTurns) && !self.random.one_in(3),
                 kept_generations: self.kept_generations(),
+                custom_status: (self.has(Feature::LostSteps) && self.random.one_in(4))
+                    .then(|| "changed".into()),
                 ..Default::default()
             }),
         };
@@ -100,6 +103,9 @@ impl EndingSimulation {
             let step = self.random_step(instance);
             actions.push(self.next_action(step));
         }
+        if self.has(Feature::FinalStops) && !self.is_draining {
+            actions.extend(self.retry_children(instance));
+        }
         // Some SDKs do not react to a termination in each case.
         let status = match self.random.below(20) {
             _ if self.is_draining => Some(OrchestrationStatus::Completed),
@@ -113,14 +119,21 @@ impl EndingSimulation {
         actions
     }
 
+    /// Starts the children again that have ended without a result, as a retry policy does.
+    fn retry_children(&mut self, parent: &str) -> Vec<wire::OrchestratorAction> {
+        let mut actions = Vec::new();
+        for child in (0..3).map(|number| format!("{parent}.{number}")) {
+            if self.record(&child).is_some_and(|it| it.phase() > Phase::Completed) {
+                actions.push(self.next_action(start_child(child)));
+            }
+        }
+        actions
+    }
+
     fn random_step(&mut self, instance: &str) -> Action {
         match self.random.below(20) {
             0..6 if instance.len() <= ID_LENGTH_OF_PARENTS => {
-                Action::CreateSubOrchestration(wire::CreateSubOrchestrationAction {
-                    instance_id: format!("{instance}.{}", self.random.below(3)),
-                    name: "C".into(),
-                    ..Default::default()
-                })
+                start_child(format!("{instance}.{}", self.random.below(3)))
             }
             6..9 => {
                 let due = self.now + self.random.below(100) as i64 * SECOND;
@@ -155,7 +168,7 @@ impl EndingSimulation {
         }
     }
 
-    /// No worker gets an activity in its pause.
+    /// No worker gets an activity in its backoff.
     pub(super) fn open_activities(&self) -> Vec<ActionKey> {
         let all = self.partitions().flat_map(|it| TASKS.with(()).rows(self.rows(it)));
         all.filter(|(item, task)| !read::is_in_backoff(self.rows_of(&item.at.instance), item, task))
@@ -165,6 +178,13 @@ impl EndingSimulation {
 
     /// Completes an activity, repeats an old result, or reports that no worker has received an activity.
     fn run_activity(&mut self) {
+        if self.has(Feature::LateArrivals) {
+            for item in self.open_activities() {
+                let task = read::task(self.rows_of(&item.at.instance), &item).unwrap();
+                self.state.task_ids.insert(item.clone(), task.task_id);
+                self.state.activities.push(item);
+            }
+        }
         let is_repeated = self.random.one_in(6);
         let items =
             if is_repeated { self.state.activities.clone() } else { self.open_activities() };
@@ -185,14 +205,17 @@ impl EndingSimulation {
 
     pub(super) fn complete_activity(&mut self, item: &ActionKey) {
         let failure = self.random.one_in(4).then(|| failure("Oops", "the step has failed"));
-        let result = CompleteActivity { task: task_id(item), failure, ..Default::default() };
+        // A worker has the id of the action, even if the end of the orchestration has closed the activity.
+        let id = self.state.task_ids.get(item).copied().filter(|_| self.has(Feature::LateArrivals));
+        let result =
+            CompleteActivity { task: task_id(item), failure, task_id: id, ..Default::default() };
         if self.has(Feature::ServerRetries) && !self.is_draining && !self.random.one_in(3) {
             return self.fail_under_rule(item);
         }
         let _ = self.request(&item.at.instance, Command::CompleteActivity(result));
     }
 
-    /// A rule retries the failure. The leader may withdraw the attempt instead, and an operator may end the pause.
+    /// A rule retries the failure. The leader may withdraw the attempt instead, and an operator may end the backoff.
     fn fail_under_rule(&mut self, item: &ActionKey) {
         let (instance, task) = (&item.at.instance, task_id(item));
         let withdraw = Command::WithdrawAttempt(WithdrawAttempt { task: task.clone() });
@@ -230,4 +253,12 @@ impl EndingSimulation {
         self.request(ENTITY, Command::CompleteBatch(complete)).expect("the batch is current");
         true
     }
+}
+
+fn start_child(instance_id: String) -> Action {
+    Action::CreateSubOrchestration(wire::CreateSubOrchestrationAction {
+        instance_id,
+        name: "C".into(),
+        ..Default::default()
+    })
 }

@@ -69,7 +69,10 @@ pub(super) fn records() -> Vec<Entry> {
             HandlerRef { instance: "h".into(), status: 1, ..Default::default() },
             &["0a0168 1001"],
         ),
-        record(HandlerMessage { handler: HandlerRef::default(), child: set() }, &["0a00 1200"]),
+        record(
+            HandlerMessage { handler: HandlerRef::default(), child: set(), is_stopped: false },
+            &["0a00 1200"],
+        ),
         record(
             EndRules {
                 revision: 1,

@@ -39,7 +39,7 @@ pub(super) fn records() -> Vec<Entry> {
     };
     vec![
         record(
-            RepairPlan { way: 1, generation: 2, children, time: 3, job: 4 },
+            RepairPlan { way: 1, generation: 2, children, time: 3, job: 4, is_requested: false },
             &["0801 1002 1a021200 2003 2804"],
         ),
         record(PlannedChild { number: 1, ..Default::default() }, &["0801 1200"]),

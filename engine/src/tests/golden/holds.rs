@@ -49,7 +49,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(FindQueuedEvents::default(), &["0a00 1200"]),
         record(QueuedEventsAnswer { events: vec![QueuedEvent::default()] }, &["0a00"]),
         record(
-            QueuedEvent { number: 1, hash: 2, is_in_backlog: true },
+            QueuedEvent { number: 1, hash: 2, is_in_backlog: true, ..Default::default() },
             &["0801 110200000000000000 1801"],
         ),
         record(

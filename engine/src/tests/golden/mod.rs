@@ -33,6 +33,7 @@ mod repair_turns;
 mod repairs;
 mod replacements;
 mod requests;
+mod reruns;
 mod retries;
 mod schedules;
 mod search;
@@ -120,6 +121,7 @@ fn tables() -> Vec<Entry> {
         repair_turns::late_requests(),
         holds::records(),
         replacements::records(),
+        reruns::records(),
     ];
     tables.into_iter().flatten().collect()
 }

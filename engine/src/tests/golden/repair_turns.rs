@@ -20,9 +20,17 @@ pub(super) fn records() -> Vec<Entry> {
         is_after_bug: true,
         needs_reported_end: true,
         is_overtaken: true,
+        ..Default::default()
     };
-    let step =
-        RepeatedStep { id: 1, name_hash: 2, input_hash: 3, turn: 4, failure: set(), attempts: 6 };
+    let step = RepeatedStep {
+        id: 1,
+        name_hash: 2,
+        input_hash: 3,
+        turn: 4,
+        failure: set(),
+        attempts: 6,
+        name: String::new(),
+    };
     let instance = StoredInstance {
         reports_ends: true,
         unanswered_timer: Some(1),
@@ -81,7 +89,10 @@ pub(super) fn late_requests() -> Vec<Entry> {
         ..Default::default()
     };
     vec![
-        record(LateStop { time: 1, is_cancellation: true }, &["0801 1001"]),
+        record(
+            LateStop { time: 1, is_cancellation: true, is_from_ancestor: false },
+            &["0801 1001"],
+        ),
         record(instance, &["da0700 e207020801"]),
         record(
             Hazards {

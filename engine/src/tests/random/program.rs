@@ -158,9 +158,11 @@ impl Program {
         match self.instances.get_mut(name) {
             None => assert!(matches!(outcome.result, Err(Rejection::NotFound { .. })), "R2.44"),
             Some(instance) if instance.has_ended() => {
-                let is_kept = self.partition.command_set
-                    >= command::Feature::LateRequests.command_set()
-                    && self.partition.state(name).orchestration_status() != Status::Completed;
+                let feature = match self.partition.state(name).orchestration_status() {
+                    Status::Completed => command::Feature::LateArrivals,
+                    _ => command::Feature::LateRequests,
+                };
+                let is_kept = self.partition.command_set >= feature.command_set();
                 assert!(outcome.is_ok() && outcome.has_changes() == is_kept, "R2.43");
             }
             Some(instance) => instance.raised.push_back(label),
@@ -365,6 +367,7 @@ impl Program {
             run_micros: None,
             time: None,
             retry_for: None,
+            task_id: None,
         };
         self.accepted.push(Command::CompleteActivity(again));
         let is_current = self.generation(&item.at.instance) == item.generation;

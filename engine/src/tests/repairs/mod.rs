@@ -170,8 +170,14 @@ impl Simulation<World> {
             defers_children: self.random.one_in(2),
             ..Default::default()
         });
-        let query =
-            GetRepair { at: key(instance), step, options, now: self.now, ..Default::default() };
+        let query = GetRepair {
+            at: key(instance),
+            step,
+            options,
+            now: self.now,
+            command_set: self.command_set,
+            ..Default::default()
+        };
         let partitions: Vec<_> = self.partitions().map(|it| self.rows(it)).collect();
         let (preview, repair) = prepare(&partitions, |it| self.rows_of(it), query);
         if let Some(refusal) = preview.refusal {

@@ -146,7 +146,14 @@ impl TestPartition {
         step: Option<StepRef>,
         options: Option<RepairOptions>,
     ) -> (Preview, Repair) {
-        let query = GetRepair { at: key("a"), step, options, now: self.now, ..Default::default() };
+        let query = GetRepair {
+            at: key("a"),
+            step,
+            options,
+            now: self.now,
+            command_set: self.command_set,
+            ..Default::default()
+        };
         prepare(&[&self.rows], |_| &self.rows, query)
     }
 

@@ -28,8 +28,14 @@ impl Simulation<World> {
             ..Default::default()
         };
         let (step, options) = (Some(StepRef::default()), Some(options));
-        let query =
-            GetRepair { at: key("root"), step, options, now: self.now, ..Default::default() };
+        let query = GetRepair {
+            at: key("root"),
+            step,
+            options,
+            now: self.now,
+            command_set: self.command_set,
+            ..Default::default()
+        };
         let partitions: Vec<_> = self.partitions().map(|it| self.rows(it)).collect();
         let (preview, repair) = prepare(&partitions, |it| self.rows_of(it), query);
         if let Some(refusal) = preview.refusal {

@@ -192,6 +192,7 @@ impl goldenscript::Runner for ScriptPartition {
                     run_micros: None,
                     time: None,
                     retry_for: args.number::<i64>("retry-for")?.map(|it| it * SECOND),
+                    task_id: None,
                 };
                 Ok(self.propose(Command::CompleteActivity(complete)))
             }
@@ -328,8 +329,13 @@ impl ScriptPartition {
             return "refused: no such instance".into();
         }
         let options = Some(command::RepairOptions::default());
-        let query =
-            crate::repair::GetRepair { at: key(instance), options, now, ..Default::default() };
+        let query = crate::repair::GetRepair {
+            at: key(instance),
+            options,
+            now,
+            command_set: self.partition.command_set,
+            ..Default::default()
+        };
         let (preview, repair) = super::repairs::prepare(&[rows], |_| rows, query);
         match preview.refusal {
             Some(refusal) => format!("refused: {:?} in {}", refusal.reason, refusal.instance),

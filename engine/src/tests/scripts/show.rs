@@ -260,6 +260,7 @@ pub(super) fn show_message(message: &MessageRecord) -> String {
         MessageBody::HandlerWaived(_) => "handler is waived".into(),
         MessageBody::HandlerOutdated(_) => "handler is outdated".into(),
         MessageBody::ChildContinues(_) => "child continues".into(),
+        MessageBody::TakeBack(_) => "termination is taken back".into(),
         MessageBody::Raise(it) => format!("event {}", it.name),
         MessageBody::Terminate(it) => {
             format!("terminate{}", if it.recurse { " recursively" } else { "" })

@@ -313,7 +313,8 @@ impl HubView {
 
         // The rest comes from the inbox and the record. It can change, so it is not cached.
         if !run.inbox.is_empty() {
-            Arc::make_mut(&mut run.summary).add_inbox(&run.inbox);
+            Arc::make_mut(&mut run.summary)
+                .add_inbox(&run.inbox, run.status == InstanceStatus::Completed);
         }
         if !details.retries.is_empty() {
             Arc::make_mut(&mut run.summary).add_retries(details.retries);
@@ -328,11 +329,14 @@ impl HubView {
         if let Some(unawaited) = record.unawaited().filter(|it| !it.dropped.is_empty()) {
             Arc::make_mut(&mut run.summary).mark_dropped(unawaited.dropped.clone());
         }
-        if let Some(compensation) = record.postponed_end()
+        if let dropped @ [_, ..] = record.history().dropped() {
+            Arc::make_mut(&mut run.summary).mark_dropped_events(dropped);
+        }
+        if let Some(end) = record.postponed_end()
             && record.handler().is_some()
         {
             // Only the handler still runs.
-            Arc::make_mut(&mut run.summary).end(Time(compensation.since));
+            Arc::make_mut(&mut run.summary).end(Time(end.since));
         }
         if !details.unawaited.is_empty() {
             Arc::make_mut(&mut run.summary).add_unawaited(details.unawaited, run.generation);

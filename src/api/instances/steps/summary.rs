@@ -72,7 +72,8 @@ pub(crate) struct Intervention {
 }
 
 /// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first. Such a
-/// step may have run.
+/// step may have run. `tooLate`: the orchestration had completed before a turn got the event. `dropped`: an operator has dropped
+/// the event from the history.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepState {
@@ -81,6 +82,8 @@ pub(crate) enum StepState {
     Completed,
     Failed,
     Unneeded,
+    TooLate,
+    Dropped,
 }
 
 /// Something that an orchestration has done or received.
@@ -208,9 +211,10 @@ impl HistorySummary {
     }
 
     /// Adds events that wait for the next turn. Without them, a finished activity would look open until that turn.
-    pub(super) fn add_inbox(&mut self, events: &[Bytes]) {
+    pub(super) fn add_inbox(&mut self, events: &[Bytes], has_completed: bool) {
         self.turn += 1;
-        events.iter().for_each(|event| self.add(event, StepState::Queued));
+        let state = if has_completed { StepState::TooLate } else { StepState::Queued };
+        events.iter().for_each(|event| self.add(event, state));
     }
 
     /// Returns the index at which the part with the event `index` begins.
@@ -307,6 +311,9 @@ impl HistorySummary {
                 format!("no further attempt, because the timer of step {} has fired", timer.number)
             }
             (EarlyEnd::Timer, None) => "no further attempt, because a timer has fired".to_owned(),
+            (EarlyEnd::Event, _) => {
+                "no further attempt, because the code has reacted to an event".to_owned()
+            }
             (EarlyEnd::Termination, _) => {
                 "no further attempt, because of the termination".to_owned()
             }
@@ -373,6 +380,13 @@ impl HistorySummary {
             (step.state, step.ended_at) = (StepState::Open, None);
             (step.is_unawaited, step.unawaited_key) = (true, Some(Box::new(key)));
         }
+    }
+
+    /// Marks the external events with these indices in the history.
+    pub(super) fn mark_dropped_events(&mut self, events: &[u32]) {
+        let is_dropped =
+            |it: &&mut Step| it.kind == StepKind::EventReceived && events.contains(&it.first_event);
+        self.steps.iter_mut().filter(is_dropped).for_each(|step| step.state = StepState::Dropped);
     }
 
     /// Marks the activities without a result that have these task ids.

@@ -141,11 +141,11 @@ impl Plan<'_> {
         !self.predates(Feature::Waivers) && record.handler_before_purge().is_some()
     }
 
-    /// Retention waits for the activities that an orchestration has not awaited, for a compensation that is due, and for the end of the
-    /// retention of each replaced run.
+    /// Retention waits for a compensation that is due, and for the end of the retention of each replaced run.
     fn outlasts_retention(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
         !record.earlier().replaced_runs().is_empty()
-            || read::has_unawaited_activities(self.view, at, record)
+            || (!self.has(Feature::LostSteps)
+                && read::has_unawaited_activities(self.view, at, record))
             || (!self.predates(Feature::Waivers)
                 && read::due_handler(self.view, at, record).is_some())
     }

@@ -88,6 +88,8 @@ pub(super) fn state_name(step: &Step) -> &'static str {
     match (step.state, step.kind) {
         (StepState::Open, _) => OpenState::of(step).name(),
         (StepState::Queued, _) => "in the inbox",
+        (StepState::TooLate, _) => "too late",
+        (StepState::Dropped, _) => "dropped",
         (StepState::Completed, _) if step.is_unfollowed_event => NOT_FOLLOWED,
         (StepState::Completed, StepKind::EventReceived) => "delivered",
         (StepState::Completed, _) => "completed",
@@ -110,6 +112,6 @@ pub(super) fn state_class(step: &Step) -> &'static str {
         (StepState::Completed, _) if step.is_unfollowed_event => "pending",
         (StepState::Completed, _) => "completed",
         (StepState::Failed, _) => "failed",
-        (StepState::Unneeded, _) => "unneeded",
+        (StepState::Unneeded | StepState::TooLate | StepState::Dropped, _) => "unneeded",
     }
 }
