@@ -74,10 +74,12 @@ def test_each_wrong_event_needs_its_own_drop(hub):
     assert close(hub) == ["pay ann", "pay bob"]
 
 
-def test_only_a_queued_event_can_be_dropped(hub):
+def test_only_an_event_without_an_answer_can_be_dropped(hub):
     numbers = queued_events(hub)
     stored_event, activity = (it["number"] for it in hub.steps("till")[:2])
-    for step in (stored_event, activity, 99, "pay", "unknown"):
+    refused = hub.call(f"instance step till {stored_event} drop")
+    assert (refused.returncode != 0, "--drop-event" in refused.stderr) == (True, True), refused
+    for step in (activity, 99, "pay", "unknown"):
         refused = hub.call(f"instance step till {step} drop")
         assert (refused.returncode != 0, "queued" in refused.stderr) == (True, True), refused
     assert (queued_events(hub), hub.held()) == (numbers, ["till"])

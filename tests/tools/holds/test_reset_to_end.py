@@ -137,13 +137,16 @@ def test_kept_events_arrive_once_and_in_their_order(hub, reset):
     assert hub.end("numbers") == [1, 2, 3]
 
 
-def test_overdue_timer_fires_at_once(hub, reset):
+def test_overdue_timer_gets_the_time_that_it_had_left(hub, reset):
     hub.deploy(approved_order)
     hub.start(approved_order, "order")
     hub.await_step("order", kind="timer")
     terminate(hub, "order")
     hub.skip("2h")
     assert reset("order")
+    hub.settle()
+    assert hub.status("order") == "running"
+    hub.skip("1h")
     assert hub.end("order") == "expired"
 
 

@@ -1,4 +1,4 @@
-//! Repairs, retries and compensations in ordinary programs of the Python and JavaScript SDKs.
+//! Repairs, retries and compensations in ordinary programs of the Python, JavaScript and Go SDKs.
 //!
 //! Each test runs one file with pytest. `rig.py` gives each of its functions a server and a ledger of effects.
 
@@ -20,7 +20,18 @@ fn previews_and_advice_name_what_runs_again() {
 }
 
 #[test]
+fn events_and_results_that_have_arrived_are_kept() {
+    run("arrivals");
+}
+
+#[test]
+fn compensations_come_before_each_new_run() {
+    run("compensation_first");
+}
+
+#[test]
 fn sdks_report_an_end_while_a_step_is_open() {
+    Sdk::go().install();
     run("ends");
 }
 
@@ -30,8 +41,19 @@ fn handlers_make_no_second_refund() {
 }
 
 #[test]
+fn large_events_stop_no_loop_and_no_repair() {
+    run("large_events");
+}
+
+#[test]
 fn requests_after_a_failure_are_kept() {
     run("late_requests");
+}
+
+#[test]
+fn steps_that_may_have_lost_do_not_run() {
+    Sdk::go().install();
+    run("lost_steps");
 }
 
 #[test]
@@ -62,4 +84,14 @@ fn steps_that_were_given_up_do_not_run() {
 #[test]
 fn retries_outlive_unrelated_timers() {
     run("retries");
+}
+
+#[test]
+fn stops_are_final() {
+    run("stops");
+}
+
+#[test]
+fn reset_takes_back_all_that_a_termination_has_done() {
+    run("terminations_taken_back");
 }

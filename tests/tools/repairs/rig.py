@@ -97,15 +97,20 @@ class Hub:
         self._cleanup.callback(process.kill)
         return process
 
-    def deploy(self, *orchestrators):
-        """Starts the workers. Python always runs the activities. `programs.mjs` has the orchestrators for JavaScript."""
-        worker = DurableTaskSchedulerWorker(**self._options)
+    def deploy(self, *orchestrators, **options):
+        """Starts the workers, and returns that of Python, which always runs the activities.
+
+        `programs.mjs` has the orchestrators for JavaScript, and `../sdk/go/repairs.go` those for Go.
+        """
+        worker = DurableTaskSchedulerWorker(**self._options, **options)
         worker.add_orchestrator(barrier)
         for name in ACTIVITIES:
             worker.add_activity((Ledger() if name == "ping" else self.ledger).activity(name))
         if self.sdk == "python":
             for orchestrator in orchestrators:
                 worker.add_orchestrator(orchestrator)
+        elif self.sdk == "go":
+            self._spawn(Path(os.environ["SDKS"], "go/programs"), "--repairs", self._endpoint)
         else:
             self._spawn("node", Path(__file__).with_name("programs.mjs"), self._endpoint)
         worker.use_work_item_filters()
@@ -113,6 +118,7 @@ class Hub:
         # The next test need not wait for this.
         self._cleanup.callback(threading.Thread(target=worker.stop).start)
         self._cleanup.callback(self.ledger.slow.clear)
+        return worker
 
     def call(self, words):
         command = [DURAHUB, *words.split(), "--endpoint", self._endpoint]

@@ -14,6 +14,7 @@ CHOICES = {
 
 
 @pytest.mark.parametrize("cause", ["event", "timer"])
+@pytest.mark.parametrize("sdk", ["python", "javascript", "go"], indirect=True)
 def test_code_ends_at_once_beside_an_open_step(hub, sdk, cause):
     # No open step can end in this test.
     hub.limit("--activity pay --pause")

@@ -126,14 +126,13 @@ def test_repair_of_a_terminated_order_only_finishes_its_compensation(hub):
     assert (hub.status("order"), hub.ledger.effects) == ("failed", ["charge", "refund"])
 
 
-def test_termination_of_a_failed_instance_stops_a_repair_but_no_rewind(hub):
+def test_termination_of_a_failed_instance_stops_a_repair_and_a_rewind(hub):
     fail_orders(hub, "order")
     hub.client.terminate_orchestration("order")
     assert "terminated after its failure" in hub.run("instance get order")
     hub.run("instance repair order", REFUSED)
+    hub.run("instance rewind order", REFUSED)
     assert (hub.status("order"), hub.ledger.effects) == ("failed", ["charge"])
-    hub.client.rewind_orchestration("order")
-    assert hub.end("order") == "shipped"
 
 
 @pytest.mark.parametrize("command", ["cancel", "terminate"])

@@ -314,6 +314,8 @@ func main() {
 		victim(newTaskHub(os.Args[3], os.Args[5]))
 	case "--worker":
 		runWorker(os.Args[2], os.Args[3:])
+	case "--repairs":
+		runRepairWorker(newTaskHub(os.Args[2], "default"))
 	case "--deploy":
 		deploy(newTaskHub(os.Args[3], "default"), os.Args[2])
 	default:
