@@ -25,15 +25,13 @@ fn main() {
 fn sequential_step(bencher: Bencher<'_, '_>, steps_before: i32) {
     let mut partition = Partition::default();
     partition.apply(Command::Start(Start {
-        is_retry: false,
-        is_repeatable: false,
-        value_hash: Default::default(),
         hub: 1,
         request: wire::CreateInstanceRequest {
             instance_id: "a".into(),
             name: "Bench".into(),
             ..Default::default()
         },
+        ..Default::default()
     }));
     for step in 0..steps_before {
         partition.step(step);
@@ -89,10 +87,7 @@ impl Partition {
         self.apply(Command::CompleteActivity(CompleteActivity {
             task: TaskId { hub: 1, instance: "a".into(), generation, number: id as u64 },
             result: Some("x".repeat(100).into()),
-            failure: None,
-            run_micros: None,
-            time: None,
-            retry_for: None,
+            ..Default::default()
         }));
     }
 }
