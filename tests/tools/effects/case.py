@@ -346,7 +346,7 @@ class Case:
         is_forgotten = instance != self.root and self.checker.is_orphan(target, self.hub.instances())
         is_reset = "to" in options or "toEnd" in options
         if not is_reset and not is_forgotten:
-            self.checker.check_rewind(preview)
+            self.checker.check_rewind(preview, before)
         self.checker.is_family_cut |= instance != self.root or any(it["effect"] == "startsAgain" for it in preview["steps"])
         self.checker.accept_preview(preview)
         self.retries.accept_preview(preview)

@@ -75,8 +75,13 @@ class Checker:
         done = {words[1] for words in lines if words[0] == "done"} | self.completed_by_operator
         return set(programs.required(self.statements)) - done
 
-    def check_rewind(self, preview):
+    def check_rewind(self, preview, instances):
         for step in preview["steps"]:
+            children = [it for it in instances.values() if (it["name"], it["parentInstanceId"]) == (step["name"], step["instanceId"])]
+            # After a reset or a restart, a terminated child may belong to an earlier run of its parent.
+            is_stopped = children and all(it["status"] == "terminated" and not self.is_orphan(it, instances) for it in children)
+            is_undoing_stop = step["effect"] == "startsAgain" and is_stopped and not self.is_repaired
+            require(not is_undoing_stop, 2, f"a rewind starts {step['name']} from its beginning, although it was terminated")
             is_needless = step["effect"] == "startsAgain" and not self.is_family_cut
             require(not is_needless, 1, f"a rewind starts {step['name']} from its beginning, although nobody has ended or purged it")
 

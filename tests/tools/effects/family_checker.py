@@ -87,6 +87,9 @@ class FamilyChecker:
         end = json.loads(handler["input"])
         return end["wasRepaired"] or end["omittedSteps"] or {"handler", "refund"} & set(self.case.world["broken"])
 
+    def has_completed_step(self, handler):
+        return any((it["kind"], it["state"]) == ("activity", "completed") for it in self.case.hub.steps(handler["instanceId"]))
+
     def has_refunded_itself(self, part):
         run = self.instance(part)["customStatus"].strip('"')
         return part.get("compensates") and any(words[:2] == ["refund", run] for words in self.case.lines())
@@ -116,6 +119,8 @@ class FamilyChecker:
                 return has_stopped and has_cause and self.has_run_again(self.instance(part))
             case "handlerFailedAgain":
                 return handler.get("status") == "failed" and self.has_run_again(handler) and self.must_fail(handler)
+            case "handlerHasCompletedStep":
+                return handler.get("status") == "failed" and not self.starts_over and self.has_completed_step(handler)
             case "handlerTerminated":
                 return handler.get("status") == "terminated" and handler["instanceId"] in self.stopped
             case "waived":
@@ -181,7 +186,8 @@ class FamilyChecker:
             if self.status(part) == "completed" and not any(self.handler(it) for it in self.ancestors(part)):
                 self.check_shipment(part, effective)
         for key, execution in self.stopped_executions.items():
-            is_retried = any(it.get("isRetried") for it in [self.parts[key], *self.ancestors(self.parts[key])])
+            # The next attempt of an ancestor is another parent, for which this id is a new run.
+            is_retried = any(it.get("isRetried") for it in self.ancestors(self.parts[key]))
             is_unchanged = key in self.purged or self.instances[key]["executionId"] == execution
             require(is_retried or is_unchanged, 10, f"a colleague has stopped {key}, but it has run again")
         self.case.note("family_shipped" if self.status(self.order) == "completed" else "family_left")

@@ -16,6 +16,8 @@ class Refused(Exception):
 
 class Hub:
     has_kills = False
+    # The number of requests that may have changed something, although they have got no answer.
+    unanswered_changes = 0
 
     def __init__(self, address, name):
         self.address, self.name = address, name
@@ -87,7 +89,8 @@ class HubWithKills(Hub):
         for attempt in range(300):
             try:
                 return super().send(method, path, *args, **query)
-            except (OSError, http.client.HTTPException):
+            except (OSError, http.client.HTTPException) as error:
+                self.unanswered_changes += method != "GET" and not isinstance(error, ConnectionRefusedError)
                 time.sleep(0.2)
             except Refused as error:
                 # The resume of a name without a limit removes its entry.

@@ -184,7 +184,8 @@ class RepairCase(LedgerCase):
             self.post("terminate", instance, "terminate", {"recursive": self.random.random() < 0.5})
 
     def rewind_order(self):
-        self.post("rewind_order", self.root, "rewind")
+        is_stopped = (self.hub.find(self.root) or {}).get("ending", {}).get("lateStop")
+        require(not (self.post("rewind_order", self.root, "rewind") and is_stopped), 7, "a rewind has continued a stopped order")
 
     def restart_order(self):
         self.post("restart_order", self.root, "restart")
@@ -213,12 +214,19 @@ class RepairCase(LedgerCase):
             return
         replace = [*STOPPED, *["pending", "running", "completed"] * self.runs_once]
         unfinished = {run_of(it) for it in self.named(HANDLER) if it["status"] != "completed"}
-        must_be_refused = order and order.get("ending", {}).get("handlerInstanceId") in self.due()
+        must_be_refused = order and self.has_due_handler(order)
         is_accepted = self.twice("start_anew", self.root, functools.partial(self.hub.call, "PUT", self.root, body=self.new_start(replace)))
         require(not (is_accepted and must_be_refused), 10, "a start has replaced an order with an unfinished compensation")
         self.order_count += not order
         if is_accepted and (not order or not self.runs_once):
             self.excused |= unfinished
+
+    def has_due_handler(self, instance):
+        """The handlers of its descendants count too."""
+        key = instance["instanceId"]
+        children = [self.hub.find(it["instanceId"]) for it in self.hub.steps(key) if it["kind"] == "child"]
+        children = [it for it in children if it and it["parentInstanceId"] == key and it["createdAt"] >= instance["createdAt"]]
+        return instance.get("ending", {}).get("handlerInstanceId") in self.due() or any(map(self.has_due_handler, children))
 
     def terminate_handler(self):
         for handler in [it for it in self.named(HANDLER) if not it["completedAt"]][:1]:

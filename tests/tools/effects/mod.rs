@@ -3,6 +3,9 @@
 //!
 //! The tests `ledger_of_races` and `ledger_with_hidden_ends` run programs that give steps up, and `race_oracle.py` judges those.
 //!
+//! The tests `ledger_of_stops*` have parents that retry, stops at any time, and each command that runs steps again.
+//! `stop_oracle.py` judges those.
+//!
 //! The tests `holds_*` have bugs that are held and fixed, terminations that are taken back, and kept generations.
 //!
 //! `TEST_SEEDS=0..2000 EFFECT_NODES=3 tests/run-with-tools effects::` runs other programs, or a cluster. In a cluster, the
@@ -23,8 +26,16 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 const TIME_BETWEEN_KILLS: Duration = Duration::from_secs(10);
 
-const KINDS_WITH_KILLS: [&str; 6] =
-    ["cancels", "ledger", "races", "hidden-ends", "held-ledger", "subscriptions"];
+const KINDS_WITH_KILLS: [&str; 8] = [
+    "cancels",
+    "ledger",
+    "races",
+    "hidden-ends",
+    "stops",
+    "stops-with-hidden-ends",
+    "held-ledger",
+    "subscriptions",
+];
 
 /// `run.py` lists the values of `kind`.
 async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u64>) {
@@ -34,7 +45,7 @@ async fn run_programs(kind: &str, worker: Command, default_seeds: Range<u64>) {
     run_script(command, kind, default_seeds, Some(worker)).await;
 }
 
-/// `kind` is `races` or `hidden-ends`. This script has its own worker.
+/// `race_run.py` lists the values of `kind`. This script has its own worker.
 async fn run_races(kind: &str, default_seeds: Range<u64>) {
     let sdk = Sdk::python();
     sdk.install();
@@ -133,6 +144,16 @@ async fn ledger_of_races() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ledger_with_hidden_ends() {
     run_races("hidden-ends", 200..260).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ledger_of_stops() {
+    run_races("stops", 0..300).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ledger_of_stops_with_hidden_ends() {
+    run_races("stops-with-hidden-ends", 300..400).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

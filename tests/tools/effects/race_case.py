@@ -3,14 +3,20 @@
 import random
 
 from race_driver import Driver, Hang
-from race_journal import Cancellation, Intervention, Note, Waiver
+from race_journal import Cancellation, Intervention, Note, Repair, Waiver
 from race_oracle import Harm, Oracle
 from race_programs import random_program
 from race_schedule import Schedule
-from race_worker import Scene
+from race_worker import Scene, Worker
 
 
 class RaceCase:
+    worker_class = Worker
+    # Further settings of the task hub.
+    settings = {}
+    # A run with enough programs must have shown these. Otherwise it could pass because its schedules have become harmless.
+    important = ["plain_program_completed", "continues", "startsOver", "handlerRunsAgain", "stays", "waiver", "purge", "fire", "repeats"]
+
     def __init__(self, seed, hub, client, worker):
         self.random, self.hub, self.worker = random.Random(f"race {seed}"), hub, worker
         self.program = random_program(self.random)
@@ -60,6 +66,8 @@ class RaceCase:
         self.command(self.root, {"startOver": True, "shiftTimers": True})
         for handler in self.state.unfinished_handlers():
             self.command(handler, {})
+        for handler in self.state.unfinished_handlers():
+            self.command(handler, {"startOver": True})
         if not self.driver.drive_until(lambda: not self.state.reasons or self.state.unfinished_handlers()):
             raise Hang("an instance does not end, and no unfinished compensation explains that")
 
@@ -81,10 +89,21 @@ class RaceCase:
             with self.operator.noting_refusal():
                 self.hub.call("POST", instance, "/terminate", {"noHandler": True})
 
-    def report(self):
+    def sights(self):
+        """Returns what the previews have shown."""
+        sights = set()
+        for repair in self.journal.all(Repair):
+            sights.update(it["reason"] or it["treatment"] for it in repair.groups())
+            sights.update(it["effect"] for report in repair.reports for it in report.get("steps", []))
+        return sights
+
+    def headline(self):
         program = self.program
         traits = f"handler: {program.handler or 'none'}, child ids: {program.child_ids}, retry rule: {program.has_retry_rule}"
-        lines = [f"{program.name} ({traits}, short timers: {program.has_short_timers})", *self.journal.lines()]
+        return f"{program.name} ({traits}, short timers: {program.has_short_timers})"
+
+    def report(self):
+        lines = [self.headline(), *self.journal.lines()]
         for key, instance in self.state.instances.items() if self.state else []:
             lines.append(f"{key} is {instance['status']} {[it['text'] for it in self.state.reasons.get(key, [])]}")
         return "\n".join(lines)

@@ -31,11 +31,14 @@ class Driver:
             move()
         self.rest()
 
+    def snapshot(self):
+        return Snapshot(self.hub, self.scene)
+
     def rest(self):
         began, delay = time.monotonic(), 0.01
         while True:
             time.sleep(delay)
-            self.state = Snapshot(self.hub, self.scene)
+            self.state = self.snapshot()
             if self.state.is_at_rest:
                 break
             waited, delay = time.monotonic() - began, min(2 * delay, 0.2)
@@ -67,9 +70,9 @@ class Driver:
         if timers := self.operator.open_timers(instance):
             self.operator.fire(self.state.instances[instance], choose(timers))
 
-    def drive_until(self, condition):
+    def drive_until(self, condition, seconds=None):
         """A message can still be on its way to an instance that has ended, so one rest proves nothing."""
-        deadline, delay = time.monotonic() + self.stall_seconds, 0
+        deadline, delay = time.monotonic() + (seconds or self.stall_seconds), 0
         while not condition():
             if time.monotonic() > deadline:
                 return False

@@ -1,15 +1,13 @@
 """The harms that the manual admits. The oracle exempts no others."""
 
 # The server cannot see these losses, and retries the loser.
-RETRIED_LOSERS = ("event", "step", "lost child", "late race", "silent")
+RETRIED_LOSERS = ("unanswered event", "step", "lost child", "late race", "silent")
 
 # A repair can run a step that the code gives up without beginning anything or ending.
 SILENT_PROGRAMS = {
     "race activity timer older status",
     "race activity timer older silent",
-    "race activity event new status",
     "race activity event new silent",
-    "race activity event older status",
     "race activity event older silent",
     "race activity step new status",
     "race activity step new silent",
@@ -46,7 +44,7 @@ PROGRAMS_WITH_HIDDEN_ENDS = {
 # They pay again after a waiver, even if the person has kept the payment.
 HANDWRITTEN_RETRIES = {"handwritten_retry explicit", "handwritten_retry generated", "impatient_retry"}
 
-# It goes on after a failure, so it can only start over. Its refunds then get new keys.
+# It goes on after a failure, so it can only start over, if the operator asks for that. Its refunds then get new keys.
 HANDLER_THAT_REPEATS_REFUNDS = "catching, with new keys"
 
 

@@ -29,8 +29,8 @@ def mentions(text, name):
 
 
 class Oracle:
-    def __init__(self, scene, hides_ends, has_kills):
-        self.journal, self.program, self.root = scene.journal, scene.program, scene.root
+    def __init__(self, scene, hides_ends, has_kills, journal=None):
+        self.journal, self.program, self.root = journal or scene.journal, scene.program, scene.root
         self.hides_ends, self.has_kills = hides_ends, has_kills
         self.attempts = self.journal.all(Attempt)
         self.answers = {it.attempt: it for it in self.journal.all(Answer)}
@@ -110,13 +110,23 @@ class Oracle:
             return "late race"
         if not self.hides_ends and not self.has_acted_since(turn, began):
             return "silent"
+        if turn.given_up[token] == "event" and not any(map(self.answers_event, self.stored_turns(turn, began))):
+            return "unanswered event"
         return turn.given_up[token]
 
-    def has_acted_since(self, first, end):
-        earlier = self.journal.turns(first.instance, before=first.at)
+    def stored_turns(self, first, end):
+        return [it for it in self.journal.turns(first.instance) if it.at >= first.at and self.time_of_storage(it) <= end]
+
+    def has_acted(self, turn):
+        earlier = self.journal.turns(turn.instance, before=turn.at)
         old_status = earlier[-1].custom_status if earlier else ""
-        turns = [it for it in self.journal.turns(first.instance) if it.at >= first.at and self.time_of_storage(it) <= end]
-        return any(it.requested or it.timers_due or it.end or it.custom_status != old_status for it in turns)
+        return turn.requested or turn.timers_due or turn.end or turn.custom_status != old_status
+
+    def has_acted_since(self, first, end):
+        return any(map(self.has_acted, self.stored_turns(first, end)))
+
+    def answers_event(self, turn):
+        return "eventRaised" in turn.inputs and self.has_acted(turn)
 
     def cancelled_steps(self):
         for cancellation in self.journal.all(Cancellation):
@@ -169,7 +179,9 @@ class Oracle:
         for answer in (it for it in self.effects("refund") if it.attempt.request.undoes in paid):
             payment = answer.attempt.request.undoes
             if any(it.attempt.request.undoes == payment for it in self.effects("refund", answer.at)):
-                yield Harm("refunded twice", str(answer.attempt), self.program.handler == exemptions.HANDLER_THAT_REPEATS_REFUNDS)
+                is_requested = any(it.options.get("startOver") for it in self.journal.all(Repair, before=answer.attempt.at))
+                is_exempt = is_requested and self.program.handler == exemptions.HANDLER_THAT_REPEATS_REFUNDS
+                yield Harm("refunded twice", str(answer.attempt), is_exempt)
         for waiver in self.journal.all(Waiver):
             for attempt in self.journal.all(Attempt, waiver.at):
                 if attempt.request.undoes in waiver.keys and self.has_begun_after(attempt, waiver.at):
@@ -285,9 +297,10 @@ class Oracle:
                 yield Harm(f"a {kind} has lost its retries", str(attempt))
 
     def needs_retries(self, attempt, failure):
-        """A compensation needs them unless a timer has fired since its request. A payment needs them despite a cancelled timer."""
+        """A compensation needs them unless a timer has fired since its request. A payment needs them despite a cancelled timer,
+        and despite an event that its code does not answer."""
         if attempt.service == "pay":
-            return self.program.ignores_timers and not self.hides_ends
+            return self.program.ignores_events or (self.program.ignores_timers and not self.hides_ends)
         turns = self.journal.turns(attempt.instance, before=math.nextafter(failure.at, math.inf))
         requested_at = min(it.at for it in turns if attempt.request.token in it.requested)
         return attempt.service in ("release", "refund") and not any(it.has_timer and it.at > requested_at for it in turns)

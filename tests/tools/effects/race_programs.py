@@ -25,6 +25,8 @@ class Program:
     has_own_error: bool = False
     # Whether it cancels each timer before it pays, and does nothing when the timer fires.
     ignores_timers: bool = False
+    # Whether it has no timer, and does nothing when an event arrives beside a payment.
+    ignores_events: bool = False
     # Whether the root has the compensation handler, and which handler the insured instances have.
     is_insured: bool = False
     handler: str = ""
@@ -76,7 +78,7 @@ def plain(random):
             program(orders.bug, random.choice(["before", "beside"]), has_own_error=True),
             program(orders.children_and_approval, events=("approval",)),
             program(random.choice([orders.mixed_fan_out, orders.sequence_with_status])),
-            loop(random.choice([orders.pay_order, orders.pay_order_after_bug]), 2),
+            loop(random.choice([orders.pay_order, orders.pay_order_after_bug]), 2, ignores_events=True),
         ]
     )
     return replace(drawn, is_plain=True)

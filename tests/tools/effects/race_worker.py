@@ -60,6 +60,8 @@ class Scene:
 class Worker(DurableTaskSchedulerWorker):
     """Serves one case at a time. With `hides_ends`, it imitates .NET."""
 
+    orchestrators = ORCHESTRATORS
+
     def __init__(self, endpoint, hub, hides_ends):
         super().__init__(
             host_address=endpoint,
@@ -71,7 +73,7 @@ class Worker(DurableTaskSchedulerWorker):
             concurrency_options=ConcurrencyOptions(maximum_thread_pool_workers=THREADS),
         )
         self.hides_ends, self.scene, self.current = hides_ends, None, threading.local()
-        for name, function in ORCHESTRATORS.items():
+        for name, function in self.orchestrators.items():
             self.add_orchestrator(self.orchestrator(name, function))
         for service in SERVICES:
             self.add_activity(self.activity(service))
@@ -199,4 +201,4 @@ def generate_child_ids(request, response, source):
     for action in (it for it in response.actions if it.HasField("createSubOrchestration")):
         child = action.createSubOrchestration
         if child.instanceId == f"{request.instanceId}:{action.id:04x}":
-            child.instanceId += {"step": "", "attempt": f".{earlier[action.id]}", "execution": f".{execution_of(request)[:8]}"}[source]
+            child.instanceId += {"step": "", "explicit": "", "attempt": f".{earlier[action.id]}", "execution": f".{execution_of(request)[:8]}"}[source]

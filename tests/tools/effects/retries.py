@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from checker import kinds, require
+from checker import REQUESTS, kinds, require
 
 RULE = "S23"
 # All times are in seconds.
@@ -25,6 +25,7 @@ SHORTEST_PAUSE = 1
 LONG_TIME = 3600
 # JavaScript has only milliseconds, and the server reads the clock once for several commands.
 CLOCK_ERROR = 0.02
+BEGINNINGS = {*REQUESTS, "timerCreated"}
 
 
 @dataclass
@@ -140,6 +141,8 @@ class Retries:
             has_older_timer_fired |= kind == "timerFired"
             if has_older_timer_fired and is_new_step(events, index):
                 return "answer_to_timer"
+            if is_new_step(events, index) and answers_event(events, index, first):
+                return "answer_to_event"
             if kind in ("taskCompleted", "taskFailed") and event[kind].get("taskScheduledId", 0) == events[first].get("eventId", 0):
                 if kind == "taskCompleted":
                     return "success"
@@ -157,6 +160,8 @@ class Retries:
         is_last_step = names[first + 1] not in ("taskScheduled", "timerCreated", "subOrchestrationInstanceCreated")
         if "timerFired" in names[first if is_last_step else turn_of_call : end_of_turn]:
             return "timer"
+        if any(names[it] in BEGINNINGS and answers_event(events, it, first) for it in range(first, end_of_turn)):
+            return "event"
         is_down = f"<{call.name}> is down" in failure["errorMessage"]
         if is_down and call.name in self.excepted:
             return "exception"
@@ -230,6 +235,13 @@ def is_older_timer(events, fired, call):
     names, timer = kinds(events), events[fired]["timerFired"].get("timerId", 0)
     created = max(index for index in range(fired) if names[index] == "timerCreated" and events[index].get("eventId", 0) == timer)
     return "orchestratorStarted" in names[created:call]
+
+
+def answers_event(events, index, call):
+    """Whether the turn of the event `index` has received an external event, and is later than the turn of the event `call`."""
+    names = kinds(events)
+    start = max(it for it in range(index) if names[it] == "orchestratorStarted")
+    return start > call and any(it.get("eventRaised", {}).get("name", "").startswith(("go-", "from-")) for it in events[start:index])
 
 
 def is_new_step(events, index):
