@@ -10,7 +10,7 @@ from race_oracle import GOOD_ENDS
 from stop_journal import Command, Doubt, Stop, StopRequest, Withdrawal, counted_turns, current_children
 from stop_programs import WITHDRAWN
 
-# A stop that has not reached a descendant after this time does not count for that descendant.
+# The longest wait for a message to a descendant. A stop that takes longer does not count for that descendant.
 SPREAD_SECONDS = 10
 JOB_ACTIONS = {"to_end": "reset"}
 
@@ -110,13 +110,19 @@ class StopOperator(Operator):
 
     def await_stop(self, before):
         """A stop travels to the descendants as a message, and a termination may wait for a worker."""
+
+        def is_reached(now):
+            return shows_stop(now) or is_compensating(now) > is_compensating(before) or now["executionId"] != before["executionId"]
+
+        return self.await_message(before["instanceId"], is_reached)
+
+    def await_message(self, instance, is_reached):
         deadline = time.monotonic() + SPREAD_SECONDS
         while time.monotonic() < deadline:
-            now = self.hub.find(before["instanceId"])
-            if shows_stop(now) or is_compensating(now) > is_compensating(before) or now["executionId"] != before["executionId"]:
+            if is_reached(self.hub.find(instance)):
                 return True
             time.sleep(0.03)
-        self.journal.add(Note("unreached", before["instanceId"]))
+        self.journal.add(Note("unreached", instance))
         return False
 
     # The commands that run steps again.
@@ -170,7 +176,11 @@ class StopOperator(Operator):
         self.command("reset", target, {"to": str(step)}, self.preview(target, to=step))
 
     def reset_to_end(self, target):
-        self.command("to_end", target, {"toEnd": True}, self.preview(target, toEnd=True))
+        """The server answers before the failed descendants have heard of this, and no rest shows that message."""
+        if self.command("to_end", target, {"toEnd": True}, self.preview(target, toEnd=True)):
+            for stop in self.journal.all(Stop):
+                if (stop.action, stop.target) == ("terminate", target) and stop.has_failed:
+                    self.await_message(stop.instance, lambda it: it.get("ending", {}).get("lateStop") != "terminated")
 
     def complete(self, target, step):
         def send():

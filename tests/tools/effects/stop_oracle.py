@@ -127,12 +127,13 @@ class StopOracle(Oracle):
             requested_at = min(it.at for it in self.journal.all(Turn) if new.request.token in it.requested)
             for old in self.payments_in_effect(new.at):
                 handovers = [it for it in self.journal.all(Handover, before=requested_at) if old.key in it.payments]
-                if old.what == new.request.what and handovers and not self.may_be_orphan(handovers[0]):
+                if old.what == new.request.what and handovers and not self.may_be_strangers(handovers[0], new):
                     yield Harm("paid again before the refund", f"{old} is in effect at {new}")
 
-    def may_be_orphan(self, handover):
-        """Whether an operator may have separated the instance from its parent before its compensation."""
-        return self.has_new_beginning(handover.instance, before=handover.at)
+    def may_be_strangers(self, handover, attempt):
+        """Whether an operator has separated the compensated instance from its parent, or has run one of its siblings alone."""
+        targets = [it.target for it in self.commands(attempt.instance, before=attempt.at) if not are_related(it.target, handover.instance)]
+        return bool(targets) or self.has_new_beginning(handover.instance, before=handover.at)
 
     def early_reactions(self):
         """A preview has promised that a child starts over. If its handler then succeeds, the parent must not pay by cheque."""
@@ -194,8 +195,14 @@ class StopOracle(Oracle):
     # A step that may have lost.
 
     def repeated_losers(self):
-        """With any other command, the operator decides what runs again."""
-        for attempt, _, commands in self.repetitions():
+        """With any other command, the operator decides what runs again.
+
+        Code that begins a step although it already has the event would also do so without a repair.
+        """
+        for attempt, previous, commands in self.repetitions():
+            earlier = counted_turns(self.journal, attempt.instance, before=previous.at)
+            if any(it.events and attempt.request.token in it.requested and it.execution == previous.execution for it in earlier):
+                continue
             turns = [it for it in counted_turns(self.journal, attempt.instance, before=attempt.at) if it.execution == attempt.execution]
             is_repaired = any(it.treatments.get(attempt.instance) == "continues" for it in commands)
             is_checked = is_repaired and all(it.action in ("repair", "to_end") for it in commands)

@@ -24,10 +24,10 @@ MOVE_RATES = {
     "repair": 0.75,
     "reset": 0.35,
     "rewind": 0.25,
-    "complete": 0.15,
+    "complete": 0.5,
     "restart": 0.15,
     "start": 0.15,
-    "waive": 0.1,
+    "waive": 0.5,
 }
 MOVE_COUNTS = {"withdraw": 2, "pause": 2, "repair": 3, "rewind": 2, "reset": 2}
 # A job waits ten seconds before it begins.
@@ -175,7 +175,7 @@ class StopSchedule:
             if self.is_stopped_last(key):
                 yield self.counted("reset", share, self.run, operator.reset_to_end, key)
         for handler in self.state.unfinished_handlers():
-            yield self.counted("waive", 2, self.waive, handler)
+            yield self.counted("waive", 4, self.waive, handler)
 
     def is_stopped_last(self, key):
         entries = self.journal.all((Stop, Command))
