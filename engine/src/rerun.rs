@@ -29,6 +29,8 @@ pub(crate) enum Rerun {
     ChildOfRewind,
     /// Its parent starts it again, as a retry policy does.
     ParentRetry,
+    /// Its parent starts it again, because the parent has been retried.
+    AncestorRetry,
     /// An operator sends one activity again.
     Resend,
 
@@ -58,9 +60,9 @@ pub(crate) enum Rerun {
 /// Something about an orchestration that forbids some ways. The first one that applies gives the reason.
 #[derive(Clone, Copy)]
 enum Obstacle {
-    /// A client has cancelled or terminated it after its failure.
+    /// A cancellation, a termination or the deadline of an ancestor has reached it after its failure.
     LateStop,
-    /// A client has cancelled or terminated it while it ran.
+    /// A client has cancelled or terminated it, before or after a failure.
     Stop,
     /// It has ended, and the compensation of an ancestor includes its steps.
     CompensatedByAncestor,
@@ -123,7 +125,7 @@ impl Obstacle {
         match (self, rerun) {
             // A stop is final. Only a reset takes it back, and any other start of the id is a new run.
             (LateStop, Repair | StartOver | HandlerAgain) => Since::Always,
-            (LateStop | Stop, Rewind | StartOver | ChildOfRewind | ParentRetry | Resend) => Since::Feature(FinalStops),
+            (Stop, Rewind | StartOver | ChildOfRewind | ParentRetry | AncestorRetry | Resend) => Since::Feature(FinalStops),
 
             // A run cannot go on, if a handler may have undone its steps.
             (CompensatedByAncestor, Rewind | Repair | ResetToEnd) => Since::Always,
@@ -134,7 +136,7 @@ impl Obstacle {
             // A compensation comes first. A way that continues the run waives a handler that has begun no step. A loop may go on,
             // because Python and Go generate the same ids in each round.
             (RunningHandler, Rewind | Repair | ChildOfRewind | Reset | ResetToEnd | ChildOfReset) => Since::Always,
-            (UnfinishedCompensation, StartOver | HandlerAgain | ChildOfRewind | ParentRetry) => Since::Rules,
+            (UnfinishedCompensation, StartOver | HandlerAgain | ChildOfRewind | ParentRetry | AncestorRetry) => Since::Rules,
             (UnfinishedCompensation, Reset | ChildOfReset | AfterReset | OtherParent | Restart | Copy) => Since::Rules,
             (UnfinishedCompensation, NewStart) => Since::Feature(AwaitedCompensations),
 
@@ -146,10 +148,10 @@ impl Obstacle {
 
             // The rule `once` forbids a new first turn, except for a parent's retry after a failure.
             (Once, ParentRetry | AfterReset) => Since::Rules,
-            (Once | OnceUncompensated, StartOver | HandlerAgain | ChildOfRewind | ChildOfReset) => Since::Rules,
+            (Once | OnceUncompensated, StartOver | HandlerAgain | ChildOfRewind | AncestorRetry | ChildOfReset) => Since::Rules,
             (Once | OnceUncompensated, NewStart | NextRound | OtherParent | Restart) => Since::Rules,
             (OnceCancelled, NextRound) => Since::Rules,
-            (OnceCancelled, StartOver | HandlerAgain | ChildOfRewind | ParentRetry) => Since::Feature(AwaitedCompensations),
+            (OnceCancelled, StartOver | HandlerAgain | ChildOfRewind | ParentRetry | AncestorRetry) => Since::Feature(AwaitedCompensations),
             (OnceCancelled, ChildOfReset | AfterReset | NewStart | OtherParent | Restart) => Since::Feature(AwaitedCompensations),
 
             _ => Since::Never,

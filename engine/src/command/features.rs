@@ -123,7 +123,7 @@ features! {
     /// No retry of a parent and no rewind continues a stopped run. A reset to the end takes back all that a termination has done.
     FinalStops = 15;
     /// A repaired parent waits for a compensation again. Also [`RepairWay::AwaitStartOver`](super::RepairWay::AwaitStartOver), and
-    /// the fields `Start::checks_family` and `RepairPlan::is_requested`.
+    /// the fields `checks_family` of `Start` and `SendEvent`, and `RepairPlan::is_requested`.
     CompensationsFirst = 15;
     /// Unseen events go with a parent's retry, and a completed orchestration keeps late ones. Also the field
     /// `CompleteActivity::task_id`.

@@ -60,6 +60,9 @@ pub struct SendEvent {
     /// As in `RaiseEvent`, the end of the orchestration refuses no event, and a repair can deliver it (R2.43).
     #[prost(bool, tag = "7")]
     pub is_kept_after_end: bool,
+    /// The field `Start::checks_family` for `start`.
+    #[prost(bool, tag = "8")]
+    pub checks_family: bool,
 }
 
 /// Sends an operation to an entity. The record of the key gets the answer.

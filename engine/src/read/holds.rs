@@ -197,13 +197,13 @@ impl FindQueuedEvents {
                 (stored_event_hash(&history, &record, step)?, history.has_answered(step));
             Some(QueuedEvent { number, hash, is_stored: true, is_answered, is_in_backlog: false })
         });
-        let mut events: Vec<_> = queued.take(2).collect();
+        let (mut answered, mut events): (Vec<_>, Vec<_>) =
+            stored.chain(queued.take(2)).partition(|it| it.is_answered);
+        // An answered event counts only without another match, so that the refusal can name it.
         if events.is_empty() {
-            // An answered event counts only without another match, so that the refusal can name it.
-            let (mut answered, open): (Vec<_>, Vec<_>) = stored.partition(|it| it.is_answered);
-            events = if open.is_empty() { Vec::from_iter(answered.pop()) } else { open };
-            events.truncate(2);
+            events.extend(answered.pop());
         }
+        events.truncate(2);
         QueuedEventsAnswer { events }
     }
 }

@@ -75,9 +75,9 @@ pub struct TreeNode {
     /// Whether this is a descendant of a handler.
     #[prost(bool, tag = "11")]
     pub is_below_handler: bool,
-    /// Whether this is a child with the rule `once`.
+    /// Whether this is a child that its parent must not start again: it has the rule `once`, or a client has stopped it.
     #[prost(bool, tag = "12")]
-    pub is_child_with_once: bool,
+    pub is_final_child: bool,
     /// Whether a termination would keep repairs from continuing the orchestration.
     #[prost(bool, tag = "13")]
     pub takes_late_stop: bool,
@@ -126,8 +126,9 @@ pub fn tree_node(
         takes_late_stop: record.takes_late_stop(false),
         has_replaced_runs: !record.earlier().replaced_runs().is_empty(),
         is_below_handler: record.parent().is_some() && record.handler_of().is_some(),
-        is_child_with_once: record.parent().is_some()
-            && end_rules_of(view, hub).is_some_and(|rules| rules.runs_once(&record)),
+        is_final_child: record.parent().is_some()
+            && (record.is_stopped_by_client()
+                || end_rules_of(view, hub).is_some_and(|rules| rules.runs_once(&record))),
     };
     let mut size = 0;
     let children = CHILDREN.with((&at, generation)).from((&at, generation, from));

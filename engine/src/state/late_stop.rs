@@ -17,6 +17,9 @@ pub struct LateStop {
     /// Whether only the termination of an ancestor has reached the orchestration.
     #[prost(bool, tag = "3")]
     pub is_from_ancestor: bool,
+    /// Whether only the deadline of an ancestor has reached it. That is no stop by a client.
+    #[prost(bool, tag = "4")]
+    pub is_deadline: bool,
 }
 
 impl InstanceRecord {
@@ -43,15 +46,16 @@ impl InstanceRecord {
     }
 
     /// Whether a termination, or the cancellation of a client, has stopped the code. A deadline is no such stop.
-    pub(crate) fn is_stopped_by_client(&self) -> bool {
+    pub fn is_stopped_by_client(&self) -> bool {
         self.is_being_terminated()
             || self.phase() == Phase::Terminated
             || self.is_cancelled_by_client()
+            || self.has_late_termination()
     }
 
     /// Whether the orchestration was terminated after its failure, and not cancelled.
     pub(crate) fn has_late_termination(&self) -> bool {
-        self.late_stop().is_some_and(|it| !it.is_cancellation)
+        self.late_stop().is_some_and(|it| !it.is_cancellation && !it.is_deadline)
     }
 
     pub(crate) fn has_late_termination_of_ancestor(&self) -> bool {
@@ -60,8 +64,9 @@ impl InstanceRecord {
 
     /// Whether a client's cancellation, or else its termination, would change [`InstanceRecord::late_stop`].
     pub fn takes_late_stop(&self, is_cancellation: bool) -> bool {
-        let is_weaker =
-            |it: LateStop| it.is_from_ancestor || (is_cancellation && !it.is_cancellation);
+        let is_weaker = |it: LateStop| {
+            it.is_deadline || it.is_from_ancestor || (is_cancellation && !it.is_cancellation)
+        };
         self.late_stop().is_none_or(is_weaker) && self.is_stopped_by_failure()
     }
 }

@@ -115,7 +115,7 @@ impl HubView {
         if let Some(parent) = record.parent_instance() {
             warnings.push(format!(
                 "its parent {parent} is not cancelled, and gets a failure that is not retriable; {RETRIES_ANYWAY} still start the \
-                 child again, and repeat its steps, unless its name has the rule once"
+                 child again if they give it a new id, and then repeat its steps"
             ));
         }
         warnings

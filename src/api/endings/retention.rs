@@ -39,6 +39,8 @@ impl Api {
             format!("a rewind of its parent {parent} may need it")
         } else if rules.runs_once(&record) && answer.can_go_on() {
             format!("it has the rule once, and its parent {parent} could start it again")
+        } else if record.is_stopped_by_client() && answer.can_go_on() {
+            format!("it was cancelled or terminated, and its parent {parent} could start it again")
         } else {
             return Ok(None);
         };

@@ -145,8 +145,15 @@ impl Api {
                 hash(&content.encode_to_vec())
             })
         });
-        let (hub, instance) = (event.hub, event.request.instance_id.clone());
-        self.submit_with_key(hub, &instance, Command::SendEvent(event)).await
+        let (hub, id) = (event.hub, &event.request.instance_id);
+        let submit = |checks_family| {
+            let command = Command::SendEvent(SendEvent { checks_family, ..event.clone() });
+            self.submit_with_key(hub, id, command)
+        };
+        match event.start {
+            Some(_) => Box::pin(self.submit_replacement(hub, id, submit)).await,
+            None => submit(false).await,
+        }
     }
 
     /// Queues an operation whose answer the entity stores. Returns the id of the call.

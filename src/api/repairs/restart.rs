@@ -79,27 +79,40 @@ impl Api {
         }
     }
 
-    /// Proposes a start. If it replaces an orchestration, no relative may have an unfinished compensation.
-    ///
-    /// A parent has given up on a child whose refund has failed. Functions and Java restart that parent with an ordinary start, which
-    /// would pay again. Most starts replace nothing, so the node asks the family only after the engine has found one.
+    /// Proposes a start, with the checks of [`Api::submit_replacement`].
     pub(crate) async fn submit_start(
         &self,
         start: Start,
         key: Option<RequestKey>,
     ) -> Result<CommandResult, Status> {
-        let (hub, id) = (start.hub, start.request.instance_id.clone());
-        let submit =
-            |start, key| self.submit(hub, &id, with_key(hub, &id, Command::Start(start), key));
+        let (hub, id) = (start.hub, &start.request.instance_id);
+        self.submit_replacement(hub, id, |checks_family| {
+            let command = Command::Start(Start { checks_family, ..start.clone() });
+            self.submit(hub, id, with_key(hub, id, command, key.clone()))
+        })
+        .await
+    }
+
+    /// Proposes a command that can replace an orchestration. No relative of that one may have an unfinished compensation.
+    ///
+    /// A parent has given up on a child whose refund has failed. Functions and Java restart that parent with an ordinary start, which
+    /// would pay again. Most starts replace nothing, so the node asks the family only after the engine has found one.
+    ///
+    /// `submit` gets the value of `Start::checks_family`.
+    pub(crate) async fn submit_replacement<F: Future<Output = Result<CommandResult, Status>>>(
+        &self,
+        hub: HubId,
+        id: &str,
+        submit: impl Fn(bool) -> F,
+    ) -> Result<CommandResult, Status> {
         if self.has_obstacles(hub) && self.supports(Feature::CompensationsFirst) {
-            let answer =
-                submit(Start { checks_family: true, ..start.clone() }, key.clone()).await?;
+            let answer = submit(true).await?;
             if !matches!(answer, Err(Rejection::UncheckedFamily { .. })) {
                 return Ok(answer);
             }
-            Box::pin(self.check_replaced_family(hub, &id)).await?;
+            Box::pin(self.check_replaced_family(hub, id)).await?;
         }
-        submit(start, key).await
+        submit(false).await
     }
 
     async fn check_replaced_family(&self, hub: HubId, id: &str) -> Result<(), Status> {

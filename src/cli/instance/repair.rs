@@ -292,11 +292,12 @@ impl Repairs {
             .filter(|_| !options.to_end)
             .map(|step| step.to_string())
             .unwrap_or_default();
-        let (question, place) = match options.to_end {
-            true => {
-                (format!("Continue {id} where it has stopped?"), "where it has stopped".to_owned())
-            }
-            false => (format!("Reset {id} to step {to}?"), format!("before step {to}")),
+        let (question, result) = match options.to_end {
+            true => (
+                format!("Take the termination of {id} back?"),
+                "its termination is taken back".to_owned(),
+            ),
+            false => (format!("Reset {id} to step {to}?"), format!("continues before step {to}")),
         };
         if !args.yes {
             confirm::ask(&question, "reset")?;
@@ -304,7 +305,7 @@ impl Repairs {
         let options = ResetOptions { to, revision: Some(preview.revision), ..options };
         self.client.reset_instance(options.into_wire(instance_id)).await.map_err(Failure::from)?;
         match self.output {
-            Output::Table => output::print(&format!("{id}: continues {place}\n")),
+            Output::Table => output::print(&format!("{id}: {result}\n")),
             Output::Json => Ok(()),
         }
     }

@@ -323,7 +323,7 @@ impl RetentionTask {
 
     /// A child stays while its parent cannot be asked.
     async fn parent_needs(&self, hub: HubId, node: &TreeNode, status: OrchestrationStatus) -> bool {
-        if !ParentAnswer::matters_for(status) && !node.is_child_with_once {
+        if !ParentAnswer::matters_for(status) && !node.is_final_child {
             return false;
         }
         let Some(parent) = node.parent.clone() else { return false };
@@ -332,7 +332,7 @@ impl RetentionTask {
         reader::read(partition, GetParent { child, parent })
             .await
             .ok()
-            .is_none_or(|it| it.may_need(status) || (node.is_child_with_once && it.can_go_on()))
+            .is_none_or(|it| it.may_need(status) || (node.is_final_child && it.can_go_on()))
     }
 }
 

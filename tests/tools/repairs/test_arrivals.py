@@ -1,10 +1,11 @@
 """The server keeps the events and results that have arrived, until a person drops them."""
 
+from contextlib import suppress
 from datetime import timedelta
 
 import grpc
 import pytest
-from durabletask.task import RetryPolicy
+from durabletask.task import RetryPolicy, TaskFailedError
 from programs import approved_order, undo
 from rig import until
 
@@ -218,3 +219,44 @@ def test_wrong_event_that_came_early_can_be_dropped(hub, state):
         hub.run("instance repair order")
     hub.send("order", "address", {"street": "Storgata"})
     assert (hub.end("order"), hub.ledger.attempts) == ("shipped", ["reserve", "charge", "ship Storgata"])
+
+
+def test_drop_by_name_does_not_choose_between_the_wrong_event_and_its_correction(hub):
+    hub.run("hub set default --hold-on bugs")
+    hub.ledger.slow |= {"reserve", "charge"}
+    hub.deploy(addressed_order)
+    hub.start(addressed_order, "order")
+    until(lambda: hub.ledger.attempts)
+    hub.send("order", "address", {"city": "Oslo"})
+    hub.ledger.slow.remove("reserve")
+    until(lambda: "charge" in hub.ledger.attempts)
+    hub.ledger.slow.clear()
+    until(lambda: hub.find("held:yes"))
+    hub.send("order", "address", {"street": "Storgata"})
+
+    assert hub.call("instance step order address drop").returncode != 0
+    wrong, _ = hub.steps("order", name="address")
+    hub.run(f"instance step order {wrong['number']} drop")
+    assert (hub.end("order"), hub.ledger.of("ship")) == ("shipped", ["ship Storgata"])
+
+
+def test_child_with_another_input_gets_no_event_of_its_predecessor(hub):
+    def review(ctx, document):
+        yield ctx.call_activity("reserve", input=document)
+        return (yield ctx.wait_for_external_event("approval"))
+
+    def reviews(ctx, _):
+        with suppress(TaskFailedError):
+            yield ctx.call_sub_orchestrator(review, input="a", instance_id="review")
+        yield ctx.wait_for_external_event("next")
+        return (yield ctx.call_sub_orchestrator(review, input="b", instance_id="review"))
+
+    hub.ledger.down.add("reserve a")
+    hub.deploy(reviews, review)
+    hub.start(reviews, "reviews")
+    assert hub.end("review") == "failed"
+    hub.send("review", "approval", "of a")
+    hub.send("reviews", "next")
+    until(lambda: hub.ledger.effects)
+    hub.send("review", "approval", "of b")
+    assert hub.end("reviews") == "of b"

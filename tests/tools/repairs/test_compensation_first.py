@@ -218,3 +218,49 @@ def test_handler_without_a_completed_refund_starts_over_by_itself(hub):
     fail_refunds(hub, "refund")
     hub.run("instance repair order")
     assert (hub.find("due:yes"), hub.ledger.effects) == ([], ["charge", "refund 0", "refund 1", "refund 2"])
+
+
+def test_child_does_not_start_over_if_an_event_may_have_won_in_its_parent(hub):
+    def withdrawable_shop(ctx, _):
+        child = ctx.call_sub_orchestrator(order, instance_id="order")
+        if (yield when_any([child, ctx.wait_for_external_event("withdrawal")])) is child:
+            return child.get_result()
+        yield ctx.call_activity("release")
+        return "withdrawn"
+
+    handler = hub.leave_uncompensated(withdrawable_shop)
+    hub.end(handler)
+    hub.ledger.slow.add("refund")
+    hub.ledger.down.clear()
+    hub.run("instance repair shop --start-over --no-wait", code=None)
+    until(lambda: hub.ledger.attempts.count("refund") == 2)
+    hub.run("instance suspend shop")
+    until(lambda: hub.status("shop") == "suspended")
+    hub.send("shop", "withdrawal")
+    hub.ledger.slow.clear()
+    until(lambda: not hub.find("due:yes"))
+    hub.settle()
+    hub.run("instance resume shop")
+    assert hub.end("shop") == "withdrawn"
+    hub.settle()
+    assert hub.ledger.effects == ["charge", "refund", "release"]
+
+
+def test_request_to_start_over_ends_when_the_handler_fails_again(hub):
+    handler = hub.leave_uncompensated(cheque_shop)
+    hub.end(handler)
+    hub.run("instance repair shop --start-over", code=None)
+    assert (hub.ledger.attempts.count("refund"), hub.end(handler)) == (2, "failed")
+    expect_cheque_only_after_the_refund(hub, handler)
+
+
+def test_starting_event_does_not_replace_a_parent_whose_child_is_not_compensated(hub):
+    def closing_shop(ctx, _):
+        yield when_any([ctx.call_sub_orchestrator(order, instance_id="order"), ctx.wait_for_external_event("close")])
+        raise TimeoutError("the order takes too long")
+
+    hub.end(hub.leave_uncompensated(closing_shop))
+    hub.send("shop", "close")
+    assert hub.end("shop") == "failed"
+    refusal = hub.run("instance raise shop hello --start closing_shop --replace failed", code=REFUSED)
+    assert ("compensation of its relative" in refusal, hub.status("shop")) == (True, "failed")

@@ -2,6 +2,9 @@
 
 from datetime import timedelta
 
+import pytest
+from durabletask.task import when_any
+from programs import HOUR
 from rig import until
 
 
@@ -37,3 +40,20 @@ def test_repair_does_not_count_the_inputs_of_past_steps(hub):
     hub.ledger.down.clear()
     hub.run("instance repair agent")
     assert (hub.end("agent"), hub.ledger.effects) == (300_000, ["report"])
+
+
+@pytest.mark.parametrize(("count", "size"), [(4, 1_000_000), (40, 100_000)])
+def test_events_that_all_fit_do_not_wait_for_a_deadline(hub, count, size):
+    def collection(ctx, _):
+        deadline = ctx.create_timer(HOUR)
+        for _ in range(count):
+            if (yield when_any([ctx.wait_for_external_event("part"), deadline])) is deadline:
+                return "expired"
+        return "complete"
+
+    hub.deploy(collection)
+    hub.start(collection, "collection")
+    hub.await_step("collection", kind="timer")
+    for _ in range(count):
+        hub.send("collection", "part", "x" * size)
+    assert hub.end("collection") == "complete"

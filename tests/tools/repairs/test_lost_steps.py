@@ -1,7 +1,7 @@
 """A step that the code may have given up is neither retried nor repeated. All other steps keep their retries."""
 
 import pytest
-from durabletask.task import when_any
+from durabletask.task import TaskFailedError, when_any
 from programs import HOUR, approved_order, bug, meet_bug, order
 from rig import REFUSED, until
 
@@ -278,3 +278,23 @@ def test_unawaited_activity_does_not_outlast_the_retention(hub, cause):
     hub.limit("--activity pay --resume")
     hub.settle()
     assert hub.ledger.attempts == []
+
+
+def test_custom_status_from_before_the_failure_is_no_answer_to_an_event(hub):
+    def reporting_order(ctx, _):
+        ctx.set_custom_status("charging")
+        try:
+            yield ctx.call_activity("charge")
+        except TaskFailedError:
+            ctx.set_custom_status("declined")
+            raise
+        return (yield ctx.wait_for_external_event("address"))
+
+    hub.ledger.down.add("charge")
+    hub.deploy(reporting_order)
+    hub.start(reporting_order, "order")
+    assert hub.end("order") == "failed"
+    hub.send("order", "address", "Storgata")
+    hub.ledger.down.clear()
+    hub.run("instance repair order")
+    assert (hub.end("order"), hub.ledger.effects) == ("Storgata", ["charge"])

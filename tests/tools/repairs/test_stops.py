@@ -1,7 +1,7 @@
 """A cancellation or a termination ends its run for good, whether it comes before or after a failure."""
 
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
@@ -200,3 +200,56 @@ def test_deadline_is_no_stop(hub):
     hub.await_step("shop", name="report")
     resume_shipments(hub)
     assert (hub.end("shop"), hub.ledger.effects) == ("shipped", ["charge", "report", "charge", "ship"])
+
+
+def test_retry_of_the_grandparent_does_not_run_a_cancelled_child(hub):
+    def market(ctx, _):
+        policy = RetryPolicy(first_retry_interval=timedelta(milliseconds=50), max_number_of_attempts=2)
+        return (yield ctx.call_sub_orchestrator(shop, instance_id="stall", retry_policy=policy))
+
+    stop_paid_child(hub, market)
+    assert (hub.end("shop"), hub.ledger.effects) == ("failed", ["charge"])
+
+
+def test_deadline_of_the_parent_does_not_stop_a_failed_child_for_good(hub):
+    def patient_shop(ctx, _):
+        with suppress(TaskFailedError):
+            return (yield from shop(ctx, None))
+        yield ctx.wait_for_external_event("help")
+
+    def market(ctx, _):
+        return (yield ctx.call_sub_orchestrator(patient_shop, instance_id="stall"))
+
+    hub.limit("--orchestration patient_shop --deadline 1d")
+    hub.ledger.down.add("charge")
+    hub.deploy(market, patient_shop, order)
+    hub.start(market, "market")
+    assert hub.end("order") == "failed"
+    hub.await_step("stall", name="order", state="failed")
+    hub.run("time advance 25h")
+    assert hub.end("market") == "failed"
+    hub.settle()
+    hub.ledger.down.clear()
+    hub.run("instance rewind market")
+    assert (hub.end("market"), hub.ledger.effects) == ("shipped", ["charge", "ship"])
+
+
+def test_retention_keeps_a_cancelled_child_while_its_parent_can_retry(hub):
+    def slow_shop(ctx, _):
+        with suppress(TaskFailedError):
+            return (yield from shop(ctx, None))
+        yield ctx.wait_for_external_event("retry")
+        return (yield from shop(ctx, None))
+
+    hub.run("hub set default --keep-terminated 1h --yes")
+    stop_paid_child(hub, slow_shop)
+    assert hub.end("order") == "terminated"
+    # The deletion of this later instance shows that the retention has passed the child.
+    hub.client.schedule_new_orchestration(order, instance_id="other", start_at=datetime.now(UTC) + timedelta(days=1))
+    hub.run("instance terminate other")
+    hub.end("other")
+    hub.run("time advance 2h")
+    until(lambda: not hub.status("other"))
+    assert "could start it again" in hub.run("instance get order")
+    hub.send("shop", "retry")
+    assert (hub.end("shop"), hub.ledger.of("charge")) == ("failed", ["charge"])

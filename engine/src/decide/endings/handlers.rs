@@ -253,6 +253,10 @@ fn update_child(
         cancel.open_handlers = cancel.open_handlers.saturating_sub(known.is_running().into());
         plan.write(at, record.clone());
     }
+    // The repair that wanted to start the child over has ended with this handler.
+    if handler.is_due() && !handler.is_running() {
+        child.start_over = None;
+    }
     *known = handler;
     if is_stopped && !child.handler().is_some_and(HandlerRef::is_due) {
         child.held_failure.iter_mut().for_each(|failure| forbid_retry(failure));

@@ -203,12 +203,15 @@ impl Plan<'_> {
     ) {
         let is_cancellation = cancel.is_some_and(|it| !it.is_deadline);
         let is_from_ancestor = is_from_parent && cancel.is_none() && self.has(Feature::FinalStops);
-        let is_wanted = cancel.is_none_or(|it| !it.follows_failure);
+        let is_deadline = cancel.is_some_and(|it| it.is_deadline) && self.has(Feature::FinalStops);
+        let is_wanted = cancel.is_none_or(|it| !it.follows_failure)
+            && !(is_deadline && record.late_stop().is_some());
         if is_wanted
             && !self.predates(Feature::LateRequests)
             && record.takes_late_stop(is_cancellation)
         {
-            record.stop_late(LateStop { time: self.stamp.now, is_cancellation, is_from_ancestor });
+            let time = self.stamp.now;
+            record.stop_late(LateStop { time, is_cancellation, is_from_ancestor, is_deadline });
         }
     }
 

@@ -77,13 +77,15 @@ impl Plan<'_> {
         record: &InstanceRecord,
         child: &mut ChildRecord,
     ) -> bool {
-        let is_awaited =
-            record.phase() == Phase::Active && record.retries().allow(item.number, child.task_id);
-        let Some(plan) =
-            child.start_over.take_if(|_| child.held_failure.is_some()).filter(|_| is_awaited)
-        else {
+        let Some(plan) = child.start_over.take_if(|_| child.held_failure.is_some()) else {
             return false;
         };
+        let is_awaited = record.phase() == Phase::Active
+            && record.retries().allow(item.number, child.task_id)
+            && !self.has_unanswered_rival(&item.at, record);
+        if !is_awaited {
+            return false;
+        }
         let link = ChildRef::of(item);
         child.deferred = Some(Box::new(RewindMessage {
             start: start_child(self, &item.at, record, child.task_id, link, Default::default()),
@@ -100,7 +102,7 @@ impl Plan<'_> {
 
     /// Whether the parent of `record` must hear that a client has stopped it since its failure.
     pub(crate) fn is_stopped_late(&self, record: &InstanceRecord) -> bool {
-        record.late_stop().is_some() && self.has(Feature::FinalStops)
+        record.late_stop().is_some_and(|it| !it.is_deadline) && self.has(Feature::FinalStops)
     }
 
     /// Passes all held failures on, because the code of the parent runs no more.

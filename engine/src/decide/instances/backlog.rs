@@ -35,6 +35,8 @@ const HISTORY_BYTES: u64 = 3 << 20;
 const MIXED_HISTORY_BYTES: u64 = (4 << 20) - PORTION_BYTES;
 /// The smallest portion. A new generation gets no more, because its worker returns all unread events at continue-as-new.
 const PORTION_BYTES: u64 = 256 << 10;
+/// The room that a history keeps for a timer and a few small results, if it takes all events of a backlog.
+const LAST_BYTES: u64 = 16 << 10;
 /// A portion has at least this fraction of the generation's events. So a long history needs few turns.
 const PORTION_DIVISOR: u64 = 16;
 
@@ -238,6 +240,11 @@ fn room_beside_timer(
     }
     let history = record.history();
     let used = history.sent_bytes() + u64::from(history.events()) * read::EVENT_OVERHEAD;
+    // The code may collect exactly these events against a deadline.
+    let all = backlog.bytes + u64::from(backlog.events) * read::EVENT_OVERHEAD;
+    if used + all + LAST_BYTES <= record.message_bytes() {
+        return None;
+    }
     // The last portion is left for the results of the next steps.
     let room = record.message_bytes().saturating_sub(used + PORTION_BYTES);
     let (_, Raw(first)) = INBOX.with(at).after(Some((at, Position::BEFORE_BACKLOG))).first(rows)?;

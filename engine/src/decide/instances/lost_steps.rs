@@ -19,8 +19,10 @@
 //! compensation that the turn begins gets its own retries.
 
 use bytes::Bytes;
+use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
+use durahub_proto::wire::{self, OrchestrationStatus};
 use prost::Message as _;
 
 use super::actions::SortedActions;
@@ -28,6 +30,7 @@ use super::backlog;
 use super::turn::TurnCommit;
 use crate::command::Feature;
 use crate::decide::Plan;
+use crate::decide::repairs::step_control::hash_input;
 use crate::event::{EarlyEnd, EventCategory, EventExtension, event_type, extended, is_fired_timer};
 use crate::read;
 use crate::state::tables::TASKS;
@@ -76,6 +79,15 @@ impl Rivals {
 }
 
 impl Plan<'_> {
+    /// Whether a timer or an event may already have won a race, although no turn has shown that yet.
+    pub(crate) fn has_unanswered_rival(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
+        let is_rival = |event: &Bytes| {
+            is_fired_timer(event) || EventCategory::of(event) == EventCategory::Raised
+        };
+        record.is_suspended()
+            || read::inbox_one_by_one(self.view, at, None).any(|(_, event)| is_rival(&event))
+    }
+
     /// Holds the retries of an orchestration whose timer fires. Returns whether the caller must write `record`.
     pub(crate) fn hold_retries(
         &self,
@@ -101,6 +113,25 @@ impl Plan<'_> {
 }
 
 impl TurnCommit {
+    /// Stores the custom status of a turn. Returns whether the code has set a new one.
+    ///
+    /// An order shows `charging`, and `failed` when `charge` fails. A repair removes that failure, so the next turn reports `charging`
+    /// again. That is no answer to an event.
+    pub(super) fn take_custom_status(
+        &mut self,
+        plan: &Plan<'_>,
+        reported: Option<Text>,
+        actions: &[wire::OrchestratorAction],
+    ) -> bool {
+        let is_failure = plan.has(Feature::LostSteps) && actions.iter().any(is_failure);
+        let record = &mut self.record;
+        let old = is_failure.then(|| hash_input(record.custom_status()));
+        let is_changed = record.report_custom_status(reported);
+        let earlier = record.status_before_failure();
+        record.note_status_before_failure(if is_changed { old } else { old.and(earlier) });
+        is_changed && earlier.is_none_or(|it| it != hash_input(record.custom_status()))
+    }
+
     /// Looks at the events of the turn, before any action has joined them.
     pub(super) fn find_rivals(
         &mut self,
@@ -185,6 +216,13 @@ impl TurnCommit {
             send_held_attempts(plan, at, record);
         }
     }
+}
+
+fn is_failure(action: &wire::OrchestratorAction) -> bool {
+    matches!(
+        &action.orchestrator_action_type,
+        Some(Action::CompleteOrchestration(end)) if end.orchestration_status() == OrchestrationStatus::Failed
+    )
 }
 
 fn send_held_attempts(plan: &mut Plan<'_>, at: &InstanceKey, record: &InstanceRecord) {

@@ -9,7 +9,7 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::continue_as_new::reserve_suspension;
 use super::raise_event::add_or_keep;
-use super::start::next_run;
+use super::start::{has_family, next_run};
 use crate::command::{Feature, SendEvent};
 use crate::decide::Plan;
 use crate::decide::refusals::refusal;
@@ -29,8 +29,16 @@ use crate::{Effect, Event, read};
 /// For example, a shop sends `add` to the cart of a customer. The first event starts the cart, the next ones join this run, and
 /// one after the checkout starts the next run.
 pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResult {
-    let SendEvent { hub, request, key, start, only_if_missing, start_hash, is_kept_after_end } =
-        command;
+    let SendEvent {
+        hub,
+        request,
+        key,
+        start,
+        only_if_missing,
+        start_hash,
+        is_kept_after_end,
+        checks_family,
+    } = command;
     let at = InstanceKey::new(hub, request.instance_id);
     if let Some(key) = &key
         && let Some((_, earlier)) = plan.earlier_request(&at, key)?
@@ -74,6 +82,9 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
                     return Err(Rejection::UnfinishedCompensation { instance: at.instance });
                 }
             };
+            if checks_family && ended.as_ref().is_some_and(|old| has_family(plan, &at, old)) {
+                return Err(Rejection::UncheckedFamily { instance: at.instance });
+            }
             has_started = true;
             dropped_events = ended.as_ref().map_or(0, |it| undelivered_events(plan, &at, it));
             let mut record = begin_run(

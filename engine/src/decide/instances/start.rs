@@ -84,7 +84,7 @@ pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
 }
 
 /// Whether a compensation of a relative can include the steps of an orchestration, or belongs to them.
-fn has_family(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> bool {
+pub(super) fn has_family(plan: &Plan<'_>, at: &InstanceKey, record: &InstanceRecord) -> bool {
     !record.undone_with().is_empty()
         || !CHILDREN.with((at, record.generation())).is_empty(plan.view)
 }
@@ -160,18 +160,17 @@ fn start_unless_active(
         true => Successor::RepeatedChild,
         false => Successor::Replacement,
     };
-    let is_same_work =
-        rerun == Rerun::ParentRetry || (rerun == Rerun::AfterReset && message.run_since > 0);
-    let last_attempt =
-        existing.as_ref().filter(|_| is_same_work && plan.has(Feature::LateArrivals));
-    let unseen = last_attempt.filter(|old| old.phase() != Phase::Completed);
-    let unseen = unseen.map(|old| plan.unseen_events(at, old)).unwrap_or_default();
-    // A repair that lets this child start over must not start its stopped children.
-    let run_since =
-        last_attempt.filter(|_| successor == Successor::RepeatedChild).map(|old| match rerun {
-            Rerun::ParentRetry => old.first_generation_of_run(),
-            _ => plan.new_generation(),
-        });
+    let is_retry = matches!(rerun, Rerun::ParentRetry | Rerun::AncestorRetry);
+    let is_same_run = is_retry || (rerun == Rerun::AfterReset && message.run_since > 0);
+    let last_attempt = existing.as_ref().filter(|_| is_same_run && plan.has(Feature::LateArrivals));
+    let retried = last_attempt.filter(|old| is_same_work(plan, at, old, &message.request));
+    let unseen = retried.map(|old| plan.unseen_events(at, old)).unwrap_or_default();
+    // The next attempt must not start the stopped children of the last one.
+    let repeated = last_attempt.filter(|_| successor == Successor::RepeatedChild);
+    let run_since = retried.or(repeated).map(|old| match is_retry {
+        true => old.first_generation_of_run(),
+        false => plan.new_generation(),
+    });
 
     let StartMessage { request, parent, ancestors, .. } = message;
     let earlier = plan.make_way_for(at, existing, successor, clearance);
@@ -180,6 +179,25 @@ fn start_unless_active(
     record.continue_run_since(run_since.unwrap_or(0));
     unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
     plan.write(at, record);
+}
+
+/// Whether a start repeats the unfinished work of `old`. A loop can use one id for the reviews of different documents.
+fn is_same_work(
+    plan: &Plan<'_>,
+    at: &InstanceKey,
+    old: &InstanceRecord,
+    request: &wire::CreateInstanceRequest,
+) -> bool {
+    // Continue-as-new has replaced the first input.
+    let has_continued = old.first_generation().is_some_and(|it| it < old.first_generation_of_run());
+    // Python retries a child without an input with an empty one.
+    let has_same_input = || {
+        read::input(plan.view, at, old).unwrap_or_default()
+            == request.input.clone().unwrap_or_default()
+    };
+    old.phase() != Phase::Completed
+        && old.name() == request.name
+        && (has_continued || has_same_input())
 }
 
 /// If the sender of a start is the parent of `old`: the generation to which `old` has last belonged.
@@ -192,9 +210,13 @@ fn generation_of_parent(message: &StartMessage, old: &InstanceRecord) -> Option<
 fn way_of_start(message: &StartMessage, old: &InstanceRecord) -> Rerun {
     let Some(sender) = &message.parent else { return Rerun::NewStart };
     let Some(generation) = generation_of_parent(message, old) else { return Rerun::OtherParent };
-    if generation == sender.link.generation || (1..=generation).contains(&message.run_since) {
+    let is_same_run = (1..=generation).contains(&message.run_since);
+    let is_repaired = message.repaired_generations.contains(&generation);
+    if generation == sender.link.generation || (is_same_run && is_repaired) {
         Rerun::ParentRetry
-    } else if message.repaired_generations.contains(&generation) {
+    } else if is_same_run {
+        Rerun::AncestorRetry
+    } else if is_repaired {
         Rerun::AfterReset
     } else if (1..=generation).contains(&message.first_generation) {
         Rerun::NextRound

@@ -50,7 +50,7 @@ pub(crate) fn complete_turn(plan: &mut Plan<'_>, command: CompleteTurn) -> Comma
     turn.next_custom_status = command.next_custom_status;
     turn.record.note_worker(command.reports_ends, command.keeps_activities);
     turn.message_bytes = command.message_bytes;
-    let has_new_status = turn.record.report_custom_status(command.custom_status);
+    let has_new_status = turn.take_custom_status(plan, command.custom_status, &command.actions);
     turn.reaction = match () {
         () if !command.actions.is_empty() => Reaction::NewAction,
         () if has_new_status || !command.reports_ends => Reaction::Unclear,

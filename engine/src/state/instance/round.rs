@@ -23,6 +23,7 @@ pub(super) struct Round {
     /// Size of the reports in the records of the children, in bytes.
     pub(super) report_bytes: u64,
     pub(super) run_since: u64,
+    pub(super) status_before_failure: Option<u64>,
 }
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
@@ -96,6 +97,15 @@ impl InstanceRecord {
 
     pub(crate) fn continue_run_since(&mut self, generation: u64) {
         self.round.run_since = generation;
+    }
+
+    /// Hash of the custom status that the last turn has replaced, if this turn has failed the orchestration.
+    pub(crate) fn status_before_failure(&self) -> Option<u64> {
+        self.round.status_before_failure
+    }
+
+    pub(crate) fn note_status_before_failure(&mut self, hash: Option<u64>) {
+        self.round.status_before_failure = hash;
     }
 
     /// Instance ids of the last handlers from before a repair, the newest first.

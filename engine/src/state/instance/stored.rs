@@ -211,6 +211,8 @@ pub struct StoredInstance {
     pub(crate) message_bytes: u64,
     #[prost(uint32, repeated, tag = "137")]
     pub(crate) dropped_from_history: Vec<u32>,
+    #[prost(fixed64, optional, tag = "138")]
+    pub(crate) status_before_failure: Option<u64>,
 }
 
 #[cfg(feature = "testing")]
@@ -407,6 +409,7 @@ impl From<StoredInstance> for InstanceRecord {
                 earlier_handlers: stored.earlier_handlers,
                 report_bytes: stored.report_bytes,
                 run_since: stored.run_since,
+                status_before_failure: stored.status_before_failure,
             },
             generation: Generation {
                 number: stored.generation,
@@ -528,6 +531,7 @@ impl From<InstanceRecord> for StoredInstance {
             earlier_handlers: round.earlier_handlers,
             report_bytes: round.report_bytes,
             run_since: round.run_since,
+            status_before_failure: round.status_before_failure,
             generation: generation.number,
             execution_id: generation.execution_id,
             updated: generation.updated,

@@ -84,15 +84,12 @@ pub(super) fn late_requests() -> Vec<Entry> {
     let node = TreeNode {
         has_failed: true,
         is_below_handler: true,
-        is_child_with_once: true,
+        is_final_child: true,
         takes_late_stop: true,
         ..Default::default()
     };
     vec![
-        record(
-            LateStop { time: 1, is_cancellation: true, is_from_ancestor: false },
-            &["0801 1001"],
-        ),
+        record(LateStop { time: 1, is_cancellation: true, ..Default::default() }, &["0801 1001"]),
         record(instance, &["da0700 e207020801"]),
         record(
             Hazards {

@@ -3,7 +3,7 @@
 use super::cancels::set;
 use super::{Entry, record};
 use crate::EventExtension;
-use crate::command::{CompleteActivity, CompleteTurn, RepairPlan, Start};
+use crate::command::{CompleteActivity, CompleteTurn, RepairPlan, SendEvent, Start};
 use crate::read::{FindQueuedEvents, QueuedEvent};
 use crate::repair::{DiagnosedChild, Diagnosis, GetDiagnosis, GetRepair, Hazards};
 use crate::state::message::{HandlerMessage, MessageBody, StartMessage, TakeBackMessage};
@@ -19,6 +19,7 @@ pub(super) fn records() -> Vec<Entry> {
         omitted_bytes: 2,
         message_bytes: 3,
         dropped_from_history: vec![4],
+        status_before_failure: Some(5),
         ..Default::default()
     };
     let take_back = TakeBackMessage { need: 4, reason: set(), ..Default::default() };
@@ -26,7 +27,7 @@ pub(super) fn records() -> Vec<Entry> {
     let extension =
         EventExtension { has_changed_status: true, may_be_timer_part: true, ..Default::default() };
     vec![
-        record(instance, &["a00801 aa0800 b00801 b80802 c00803 ca080104"]),
+        record(instance, &["a00801 aa0800 b00801 b80802 c00803 ca080104 d1080500000000000000"]),
         record(take_back, &["0a021200 1004 1a00 2200"]),
         record(MessageRecord { body, ..Default::default() }, &["d202060a0212001a00"]),
         record(extension, &["b0b51801 b8b51801"]),
@@ -35,7 +36,11 @@ pub(super) fn records() -> Vec<Entry> {
         record(CompleteActivity { task_id: Some(0), ..Default::default() }, &["0a00 3800"]),
         record(RepairPlan { is_requested: true, ..Default::default() }, &["3001"]),
         record(ChildRecord { start_over: set(), ..Default::default() }, &["4a00"]),
-        record(LateStop { is_from_ancestor: true, ..Default::default() }, &["1801"]),
+        record(
+            LateStop { is_from_ancestor: true, is_deadline: true, ..Default::default() },
+            &["1801 2001"],
+        ),
+        record(SendEvent { checks_family: true, ..Default::default() }, &["1200 4001"]),
         record(TimerRecord { may_be_part: true, ..Default::default() }, &["4801"]),
         record(
             RepairTurn { timeouts: vec![1], backoffs: vec![2], ..Default::default() },
