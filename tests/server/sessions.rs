@@ -148,10 +148,16 @@ async fn a_rewind_and_a_new_start_of_the_id_have_no_session() {
     assert_eq!(order.client.output("a").await, "second");
 }
 
-/// Starts a fan-out in a session, and returns for how long the turn of its first result has waited.
-async fn wait_of_first_result(args: &[&str], activities: i32, input: &str) -> Duration {
-    let (mut order, turn) = Order::after_first_step(args).await;
-    let fan_out = (0..activities).map(|it| schedule_task(2 + it, "import", input));
+/// Starts a fan-out in a session, after results of `megabytes`. Returns for how long the turn of its first result has waited.
+async fn wait_of_first_result(args: &[&str], activities: i32, megabytes: i32) -> Duration {
+    let (mut order, mut turn) = Order::after_first_step(args).await;
+    for number in 0..megabytes {
+        order.answer(&turn, vec![schedule_task(2 + number, "read", "")]).await;
+        let activity = order.worker.next_activity().await;
+        order.worker.complete_activity(&activity, &"x".repeat(1_000_000)).await;
+        turn = order.turn_after(&turn).await;
+    }
+    let fan_out = (0..activities).map(|it| schedule_task(2 + megabytes + it, "import", ""));
     order.answer(&turn, fan_out.collect()).await;
     order.run_activity().await;
     let turn = order.turn_after(&turn).await;
@@ -162,12 +168,12 @@ async fn wait_of_first_result(args: &[&str], activities: i32, input: &str) -> Du
 
 #[tokio::test]
 async fn results_of_a_fan_out_gather_as_they_do_without_a_session() {
-    let waited = wait_of_first_result(&[], 20, &"x".repeat(100_000)).await;
+    let waited = wait_of_first_result(&[], 20, 2).await;
     assert!(waited >= Duration::from_millis(128), "{waited:?} for a history of 2 MB");
 }
 
 #[tokio::test]
 async fn results_gather_for_longer_if_their_turns_could_overflow_the_history() {
-    let waited = wait_of_first_result(&["--max-history-events=10000"], 4000, "").await;
+    let waited = wait_of_first_result(&["--max-history-events=10000"], 4000, 0).await;
     assert!(waited >= Duration::from_millis(400), "{waited:?} for 4,000 events");
 }

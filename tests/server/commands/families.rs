@@ -110,7 +110,10 @@ async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_
     let preview = line(&server, "instance repair run --start-over --dry-run").await;
     assert!(preview.out.starts_with("REPEATS: all steps of 3 undone instances"), "{}", preview.out);
     assert!(preview.out.contains("\n3 start over after their compensation (s1, s2, s3)\n"));
-    assert!(preview.code(0).out.contains("Warning: the code of run gets a child's failure"));
+    let warning = "Warning: the code of run gets a child's failure";
+    assert!(!preview.code(0).out.contains(warning));
+    let without_option = line(&server, "instance repair run --dry-run").await;
+    assert!(without_option.out.contains(warning), "{}", without_option.out);
 
     bank.lock().unwrap().broken.insert("s3".to_owned());
     let done = line(&server, "instance repair run --start-over --output json").await.json();

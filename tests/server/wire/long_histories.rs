@@ -48,11 +48,9 @@ async fn results_of_a_wide_fan_out_gather_before_the_next_turn() {
     let server = TestServer::start().await;
     let client = server.client();
     let mut worker = Worker::connect(&client, WorkerOptions::default()).await;
-    client.start("wide", "Wide", "").await;
-    let (turn, input) = (worker.next_turn().await, "x".repeat(50_000));
-    worker
-        .complete_turn(&turn, (1..=20).map(|it| schedule_task(it, "Step", &input)).collect())
-        .await;
+    client.start("wide", "Wide", &"x".repeat(1_000_000)).await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, (1..=20).map(|it| schedule_task(it, "Step", "")).collect()).await;
 
     // The history has 1 MB, so each turn waits for 64 ms while 16 results are missing.
     for _ in 0..4 {
