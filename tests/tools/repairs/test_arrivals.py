@@ -240,23 +240,27 @@ def test_drop_by_name_does_not_choose_between_the_wrong_event_and_its_correction
     assert (hub.end("order"), hub.ledger.of("ship")) == ("shipped", ["ship Storgata"])
 
 
-def test_child_with_another_input_gets_no_event_of_its_predecessor(hub):
-    def review(ctx, document):
-        yield ctx.call_activity("reserve", input=document)
+@pytest.mark.parametrize(("second", "approval"), [("review", "early"), ("audit", "late")])
+def test_only_a_child_with_the_same_name_gets_the_events_of_its_predecessor(hub, second, approval):
+    def review(ctx, key):
+        yield ctx.call_activity("reserve", input=key)
         return (yield ctx.wait_for_external_event("approval"))
+
+    def audit(ctx, key):
+        return (yield from review(ctx, key))
 
     def reviews(ctx, _):
         with suppress(TaskFailedError):
             yield ctx.call_sub_orchestrator(review, input="a", instance_id="review")
         yield ctx.wait_for_external_event("next")
-        return (yield ctx.call_sub_orchestrator(review, input="b", instance_id="review"))
+        return (yield ctx.call_sub_orchestrator(second, input="b", instance_id="review"))
 
     hub.ledger.down.add("reserve a")
-    hub.deploy(reviews, review)
+    hub.deploy(reviews, review, audit)
     hub.start(reviews, "reviews")
     assert hub.end("review") == "failed"
-    hub.send("review", "approval", "of a")
+    hub.send("review", "approval", "early")
     hub.send("reviews", "next")
     until(lambda: hub.ledger.effects)
-    hub.send("review", "approval", "of b")
-    assert hub.end("reviews") == "of b"
+    hub.send("review", "approval", "late")
+    assert hub.end("reviews") == approval

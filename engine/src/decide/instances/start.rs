@@ -163,7 +163,9 @@ fn start_unless_active(
     let is_retry = matches!(rerun, Rerun::ParentRetry | Rerun::AncestorRetry);
     let is_same_run = is_retry || (rerun == Rerun::AfterReset && message.run_since > 0);
     let last_attempt = existing.as_ref().filter(|_| is_same_run && plan.has(Feature::LateArrivals));
-    let retried = last_attempt.filter(|old| is_same_work(plan, at, old, &message.request));
+    // The input does not count, because a handwritten retry often puts a new key into it.
+    let retried = last_attempt
+        .filter(|old| old.phase() != Phase::Completed && old.name() == message.request.name);
     let unseen = retried.map(|old| plan.unseen_events(at, old)).unwrap_or_default();
     // The next attempt must not start the stopped children of the last one.
     let repeated = last_attempt.filter(|_| successor == Successor::RepeatedChild);
@@ -179,25 +181,6 @@ fn start_unless_active(
     record.continue_run_since(run_since.unwrap_or(0));
     unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
     plan.write(at, record);
-}
-
-/// Whether a start repeats the unfinished work of `old`. A loop can use one id for the reviews of different documents.
-fn is_same_work(
-    plan: &Plan<'_>,
-    at: &InstanceKey,
-    old: &InstanceRecord,
-    request: &wire::CreateInstanceRequest,
-) -> bool {
-    // Continue-as-new has replaced the first input.
-    let has_continued = old.first_generation().is_some_and(|it| it < old.first_generation_of_run());
-    // Python retries a child without an input with an empty one.
-    let has_same_input = || {
-        read::input(plan.view, at, old).unwrap_or_default()
-            == request.input.clone().unwrap_or_default()
-    };
-    old.phase() != Phase::Completed
-        && old.name() == request.name
-        && (has_continued || has_same_input())
 }
 
 /// If the sender of a start is the parent of `old`: the generation to which `old` has last belonged.
