@@ -117,9 +117,11 @@ async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_
 
     bank.lock().unwrap().broken.insert("s3".to_owned());
     let done = line(&server, "instance repair run --start-over --output json").await.json();
-    let changes = ["3 handlerRunsAgain", "1 continues", "3 startsOver"].map(str::to_owned);
-    assert!(groups(&done).starts_with(&changes), "{done}");
+    assert_eq!(groups(&done)[0], "3 handlerRunsAgain", "{done}");
     server.client().wait("run").await;
+    // The waiting run has started its children over, without a further pass.
+    let balances = ["s1", "s2", "s3"].map(|it| bank.lock().unwrap().balances[it]);
+    assert_eq!(balances, [1, 1, 0]);
     bank.lock().unwrap().broken.clear();
 
     line(&server, "instance repair run").await.code(4).says("add --start-over");
