@@ -16,6 +16,8 @@ def held_till(hub):
     hub.hold_on()
     hub.deploy(till)
     hub.start(till, "till")
+    # A history shows that an event was answered only if the event has had a turn of its own.
+    until(lambda: hub.status("till") == "running")
     hub.send("till", "payment", {"seller": "ann"})
     hub.await_step("till", name="pay", state="completed")
     hub.send("till", "payment", {})
