@@ -131,7 +131,7 @@ impl Api {
         })
     }
 
-    /// The engine skips a child whose compensation is due. Whoever names such a child gets the reason instead. The purge of a handler
+    /// The engine skips a child whose compensation is due. A request that names such a child gets the reason. The purge of a handler
     /// waives it, so it has the condition of a waiver.
     async fn check_compensations(&self, hub: HubId, ids: &[String]) -> Result<(), Status> {
         if !self.has_obstacles(hub) {

@@ -1,6 +1,6 @@
 //! Answers one question from all that a turn contains: may the code have given up the steps that were open (invariant S23)?
 //!
-//! An order races `pay` against a timeout and against the event `withdrawn`. No SDK reports who has won. So the timer and the event
+//! An order races `pay` against a timeout and against the event `withdrawn`. No SDK reports which one won. So the timer and the event
 //! count as *rivals* of `pay`, and the answer of the code shows whether it has gone on without it.
 //!
 //! | The turn has | and the code | Older activities | Steps that a repair repeats |
@@ -45,7 +45,7 @@ const ROUNDING: u64 = 1_000_000;
 /// What the code has done in a turn.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Reaction {
-    /// It certainly waits for the same steps as before.
+    /// The code certainly still waits for the same steps.
     #[default]
     None,
     /// It has changed its custom status, or may have ended.

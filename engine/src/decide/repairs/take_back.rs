@@ -3,7 +3,7 @@
 //! A run was terminated by mistake, with its descendants. One payout had failed before, so it has only stored the termination, which
 //! keeps each repair away. The reset removes that stop. The payout stays failed, and the children that it still awaited continue.
 //!
-//! A stop that somebody has sent to the payout itself stays, and so does all below it.
+//! If a client has stopped the payout itself, that stop stays, and its descendants stay stopped too.
 
 use durahub_proto::Text;
 
