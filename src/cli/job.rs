@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::connect::{ChangesData, Connection, Output, ServerArgs};
 use super::failure::{Failure, Reason};
-use super::instance::{Input, Reconnect, report_text, step_lines};
+use super::instance::{Input, Reconnect, preview_text};
 use super::json::{self, cell, parse};
 use super::values::{add_parser, filter_text, parse_time};
 use super::{confirm, output};
@@ -388,6 +388,5 @@ fn dry_run_text(found: &DryRun) -> String {
     ] {
         rows.extend((count > 0).then(|| ("Skips", format!("{count} {reason}"))));
     }
-    let effects = found.repair.as_ref().map_or_else(|| step_lines(&found.steps), report_text);
-    effects + &output::pairs(&rows) + &skipped(&found.refused_instances)
+    preview_text(&found.preview()) + &output::pairs(&rows) + &skipped(&found.refused_instances)
 }

@@ -1,7 +1,9 @@
 //! Finds the steps that a repair leaves as they are, and that can spoil its result. Only previews use them.
 
-use super::preview::{group, merge};
-use super::{Compensation, History, Mode, Rewrite, Step, StepEffect, StepGroup, StepKind};
+use prost::Message as _;
+
+use super::preview::groups;
+use super::{Compensation, History, Mode, Rewrite, Step, StepGroup, StepKind};
 use crate::state::InstanceRecord;
 
 /// The field `effect` of these steps has no meaning.
@@ -80,16 +82,14 @@ impl Hazards {
                 may_be_undone && step.kind.has_side_effects() && begins_in_old_turn
             }),
             handlers: last_handler.into_iter().chain(record.earlier_handlers()).cloned().collect(),
-            has_deadline: false,
-            continued_children: Vec::new(),
-            released: Vec::new(),
-            may_leave_descendants: false,
+
             dropped_activities: (record.unawaited().filter(|_| rewrite.mode.is_to_end()))
                 .map_or(0, |it| it.dropped_count.saturating_sub(it.dropped.len() as u64)),
             late_stop: record.late_stop().map(|_| history.instance.clone()).unwrap_or_default(),
             undone_with: record.undone_with().to_owned(),
             kept_events: steps(history, |number, step| {
-                forgets && before_reset(number) && step.kind == StepKind::EventReceived
+                let is_event = step.kind == StepKind::EventReceived && !history.is_dropped(step);
+                forgets && before_reset(number) && is_event
             }),
             late_events: steps(history, |_, step| {
                 let is_event = step.kind == StepKind::EventReceived;
@@ -111,35 +111,15 @@ impl Hazards {
                 is_forgotten && has_fired && !rewrite.renewed_timers.contains_key(&number)
             }),
             earlier_repairs: steps(history, |_, step| forgets && step.kind == StepKind::Rewind),
+            ..Default::default()
         }
     }
 
-    pub(super) fn include(&mut self, other: Hazards) {
-        self.handlers.extend(other.handlers);
-        if self.undone_with.is_empty() {
-            self.undone_with = other.undone_with;
-        }
-        if self.late_stop.is_empty() {
-            self.late_stop = other.late_stop;
-        }
-        self.has_deadline |= other.has_deadline;
-        self.continued_children.extend(other.continued_children);
-        self.released.extend(other.released);
-        self.may_leave_descendants |= other.may_leave_descendants;
-        self.dropped_activities += other.dropped_activities;
-        for (own, other) in [
-            (&mut self.kept_events, other.kept_events),
-            (&mut self.late_events, other.late_events),
-            (&mut self.kept_failures, other.kept_failures),
-            (&mut self.old_keys, other.old_keys),
-            (&mut self.timed_out, other.timed_out),
-            (&mut self.forgotten_timers, other.forgotten_timers),
-            (&mut self.earlier_repairs, other.earlier_repairs),
-        ] {
-            if !other.is_empty() {
-                *own = merge(std::mem::take(own).into_iter().chain(other));
-            }
-        }
+    /// Adds those of another orchestration. The lists can then have several entries with one name.
+    pub(super) fn include(&mut self, other: &Hazards) {
+        let dropped_activities = self.dropped_activities + other.dropped_activities;
+        self.merge(&other.encode_to_vec()[..]).expect("a message decodes its own encoding");
+        self.dropped_activities = dropped_activities;
     }
 }
 
@@ -162,5 +142,5 @@ pub(super) fn compensation(history: &History, target: usize) -> Option<Compensat
 
 fn steps(history: &History, is_wanted: impl Fn(usize, &Step) -> bool) -> Vec<StepGroup> {
     let wanted = history.steps.iter().enumerate().filter(|(number, step)| is_wanted(*number, step));
-    merge(wanted.map(|(number, _)| group(history, (number, StepEffect::RunsAgain))))
+    groups(history, wanted.map(|(number, _)| number))
 }

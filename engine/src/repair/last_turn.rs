@@ -31,7 +31,6 @@ use crate::view::View;
 
 /// What [`filter_last_turn`] has found.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct FilteredTurn {
     /// The error of an orchestrator that has failed in a part that the history has passed.
     pub replay_error: Option<TaskFailureDetails>,
@@ -47,15 +46,6 @@ impl FilteredTurn {
             Some((action.id, kind, name))
         })
     }
-}
-
-/// Like [`filter_last_turn`], but returns only the error.
-pub fn check_last_turn(
-    view: &dyn View,
-    turn: &TurnId,
-    actions: &mut Vec<OrchestratorAction>,
-) -> Option<TaskFailureDetails> {
-    filter_last_turn(view, turn, actions)?.replay_error
 }
 
 /// Removes the actions that the history already has. If the orchestrator has failed in a part that the history has passed,

@@ -7,9 +7,10 @@
 //! A repair without [`RepairOptions`] is that of older versions. [`triage`] chooses the repairs for a whole family. It only
 //! makes commands, so its rules may change.
 
+mod check;
 mod continuation;
 mod failures;
-mod family;
+mod family_check;
 mod hazards;
 mod last_steps;
 mod last_turn;
@@ -32,25 +33,24 @@ use crate::decide::legacy::take_back;
 use crate::rerun::{Clearance, Gate, Rerun};
 use crate::state::{ChildRecord, HandlerRef, InstanceRecord, RepairTurn, Request, SkipReason};
 
+pub use check::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepRef, UndoneBy};
 pub(crate) use continuation::ExpectedTurn;
-pub use failures::comes_from_step;
-pub use failures::{is_nondeterminism, nondeterminism_in};
-pub use family::{Preview, PreviewRefusal};
+pub use failures::{comes_from_step, is_nondeterminism, nondeterminism_in};
+pub use family_check::FamilyCheck;
 pub use hazards::Hazards;
-pub use last_turn::{FilteredTurn, check_last_turn, filter_last_turn};
+pub use last_turn::{FilteredTurn, filter_last_turn};
 pub use last_turn::{ends_generation, listed_error, misplaced_action};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
-pub use preview::UndoneBy;
-pub use preview::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepGroup, StepRef};
+pub use preview::{Preview, PreviewRefusal, StepGroup, merge};
 pub(crate) use renewal::TimerShift;
 pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
 pub(crate) use to_end::{TERMINATED, needs_of_failed_parent};
 pub use triage::{
-    ChildState, DiagnosedChild, Diagnosis, Family, FamilyPlan, FamilyRequest, GetDiagnosis,
-    MemberDecision, Problem, Treatment,
+    ChildState, DiagnosedChild, Diagnosis, Family, FamilyRequest, GetDiagnosis, MemberDecision,
+    Problem, Treatment,
 };
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.

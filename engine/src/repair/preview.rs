@@ -1,167 +1,103 @@
-//! Shows what a repair would do to one orchestration. [`Preview`](super::Preview) collects the answers of a family.
+//! What a repair, a rewind, a reset or a restart would do to an orchestration and its descendants.
+//!
+//! In a repair, the server chooses for each member ([`Family`](super::Family)). In the others, the operator has chosen for the
+//! root, and the server checks that each member can follow ([`FamilyCheck`](super::FamilyCheck)). Both end in a [`Preview`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hazards::{Hazards, compensation};
-use super::renewal::is_created_with_old_clock;
-use super::rewind::check_wrapped_cause;
-use super::{
-    ChildNeed, History, Rewrite, Step, StepEffect, StepKind, TimerShift, needs_of_failed_parent,
-};
-use crate::command::{Feature, RepairOptions, Revision};
-use crate::event::time_of;
-use crate::read::{self, EarlierGenerations, excerpt};
-use crate::rerun::{Gate, Rerun};
-use crate::state::message::ParentRef;
-use crate::state::{InstanceKey, InstanceRecord, Phase, RepeatedStep, SkipReason};
-use crate::view::View;
+use super::{Compensation, Hazards, History, MemberDecision, StepEffect, StepKind, UndoneBy};
+use crate::command::RepairFamily;
+use crate::read::excerpt;
+use crate::state::SkipReason;
 
-/// A preview searches the start of a child among this many messages. Beyond them, it takes a missing child for a purged one.
-const MESSAGES_MAX: usize = 4096;
-
-/// Identifies the step of a reset.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct StepRef {
-    /// Number of the step, from 0.
-    #[prost(uint32, optional, tag = "1")]
-    pub number: Option<u32>,
-    /// Without a number: the last step with this name. If that step was retried, its first attempt.
-    #[prost(string, tag = "2")]
-    pub name: String,
-}
-
-/// Asks what a repair would do to one orchestration.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct GetRepair {
-    /// The orchestration.
-    #[prost(message, required, tag = "1")]
-    pub at: InstanceKey,
-    /// The step of a reset. Unset for a rewind.
-    #[prost(message, optional, tag = "2")]
-    pub step: Option<StepRef>,
-    /// Set if the repair of this parent reaches the orchestration.
-    #[prost(message, optional, tag = "3")]
-    pub parent: Option<ParentRef>,
-    /// What the parent needs.
-    #[prost(enumeration = "ChildNeed", tag = "4")]
-    pub need: i32,
-    /// The options of the repair.
-    #[prost(message, optional, tag = "5")]
-    pub options: Option<RepairOptions>,
-    /// The current time, in nanoseconds since the Unix epoch.
-    #[prost(int64, tag = "6")]
-    pub now: i64,
-    /// Time at which the parent has begun the step of this child.
-    #[prost(int64, tag = "7")]
-    pub since: i64,
-    /// Whether the parent's outbox has a message to this child, which may be its start.
-    #[prost(bool, tag = "8")]
-    pub has_message: bool,
-    /// Always set, because the last release asks the gate only then.
-    #[prost(bool, tag = "9")]
-    pub has_obstacles: bool,
-    /// Whether the repair is a restart. Only an obstacle refuses it.
-    #[prost(bool, tag = "10")]
-    pub is_restart: bool,
-    /// Whether this restart has a new id.
-    #[prost(bool, tag = "11")]
-    pub is_copy: bool,
-    /// The handler of this child, if the parent has last heard that its compensation is due.
-    #[prost(string, optional, tag = "12")]
-    pub due_handler: Option<String>,
-    /// The command set that all nodes know, and that the command will state.
-    #[prost(uint32, tag = "13")]
-    pub command_set: u32,
-    /// Whether the repair is a reset to a step, of this orchestration or of an ancestor.
-    #[prost(bool, tag = "14")]
-    pub is_reset: bool,
-}
-
-/// Response to [`GetRepair`].
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct RepairAnswer {
-    /// The state to which the answer applies. Unset if the orchestration does not exist.
-    #[prost(message, optional, tag = "1")]
-    pub revision: Option<Revision>,
-    /// Set if the repair is not safe.
-    #[prost(enumeration = "SkipReason", optional, tag = "2")]
-    pub refusal: Option<i32>,
-    /// The affected steps. For a refusal, the steps that are its cause.
-    #[prost(message, repeated, tag = "3")]
+/// The effects on a family, or on all families of a job.
+#[derive(Clone, Default)]
+pub struct Preview {
+    /// The effects on the steps and events of the orchestrations that go on.
     pub steps: Vec<StepGroup>,
-    /// The children that the caller must ask too.
-    #[prost(message, repeated, tag = "4")]
-    pub children: Vec<ChildCheck>,
-    /// Whether this child starts from its beginning.
-    #[prost(bool, tag = "5")]
-    pub starts_again: bool,
-    /// Number of the step of a reset.
-    #[prost(uint32, optional, tag = "6")]
-    pub step: Option<u32>,
-    /// Execution id of the orchestration.
-    #[prost(string, tag = "7")]
-    pub execution_id: String,
-    /// Set if this child may have further children, which only the index by parent finds. They must have ended.
-    #[prost(message, optional, tag = "8")]
-    pub further_children: Option<EarlierGenerations>,
-    /// The orchestrations whose events would arrive again.
-    #[prost(string, repeated, tag = "9")]
-    pub senders: Vec<String>,
-    /// The parent of the repaired orchestration.
-    #[prost(message, optional, tag = "10")]
-    pub parent: Option<ParentRef>,
-    /// Set if later steps may have undone steps that the repair takes as done.
-    #[prost(message, optional, tag = "11")]
+    /// What can spoil the result.
+    pub hazards: Hazards,
+
+    // Only in a rewind, a reset or a restart.
+    /// Set if the request is not safe. The preview then has no effects.
+    pub refusal: Option<PreviewRefusal>,
+    /// The compensation in the reset orchestration, or in the cause of the refusal.
     pub compensation: Option<Compensation>,
-    /// The steps that can spoil the result of the repair.
-    #[prost(message, optional, tag = "12")]
-    pub hazards: Option<Hazards>,
-    /// Whether this child has failed or was terminated, and gives this end to its repaired parent.
-    #[prost(bool, tag = "13")]
-    pub keeps_failure: bool,
-    /// Set if the repair is refused because a handler has undone the orchestration.
-    #[prost(message, optional, tag = "14")]
-    pub undone: Option<UndoneBy>,
-    /// If this child no longer exists: [`GetRepair::due_handler`]. Only that handler knows whether it is still due.
-    #[prost(string, optional, tag = "15")]
-    pub lost_handler: Option<String>,
+
+    // Only in a repair.
+    /// What happens to each chosen orchestration that has not completed, and to the ancestors that go on.
+    pub decisions: Vec<MemberDecision>,
+    /// The commands that must come first: they tell running parents which children start over after their compensations.
+    pub announcements: Vec<RepairFamily>,
+    /// The other commands of the pass. None depends on another.
+    pub commands: Vec<RepairFamily>,
+    /// The steps that have run before, of the orchestrations that start over now or after their compensation.
+    pub undone_steps: Vec<StepGroup>,
+    /// The same for the handlers that start from their beginning. Nothing has undone these steps.
+    pub handler_steps: Vec<StepGroup>,
+    /// The timers and events that have arrived beside steps that run again.
+    pub arrivals: Vec<StepGroup>,
+    /// The failed steps that stay behind in the orchestrations that continue.
+    pub handled_failures: Vec<StepGroup>,
+    /// The orchestrations that continue, although no step runs again.
+    pub without_steps: Vec<String>,
+    /// The running parents that get the failure of a child as soon as its handler has completed.
+    pub waiting_parents: BTreeSet<String>,
+    /// Number of the parents that go on, but keep the failure of a child.
+    pub parents_with_failure: u32,
+    /// The matches of a job's filter, each with the reason if nothing happens for it.
+    pub matches: BTreeMap<String, Option<SkipReason>>,
+    /// Whether the family was too large or too deep to examine all its members.
+    pub is_truncated: bool,
 }
 
-/// The handler or the ancestor that has undone an orchestration. The error of a refused repair names it.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct UndoneBy {
-    /// Id of the ancestor whose compensation includes the orchestration, or else of its own handler.
-    #[prost(string, tag = "1")]
+/// Why a rewind, a reset or a restart is refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PreviewRefusal {
+    /// The orchestration that is the cause: the chosen one, or a relative.
     pub instance: String,
-    /// Whether the own handler has completed, or is waived.
-    #[prost(bool, tag = "2")]
-    pub is_complete: bool,
-    /// The parent of the orchestration. Empty if it has none.
-    #[prost(string, tag = "3")]
-    pub parent: String,
+    /// The reason.
+    pub reason: SkipReason,
+    /// The steps that are the cause. For [`SkipReason::NewSteps`], the failed step and then the new steps.
+    pub steps: Vec<StepGroup>,
+    /// The handler or the ancestor that is the cause.
+    pub undone: UndoneBy,
 }
 
-impl UndoneBy {
-    fn of(record: &InstanceRecord) -> Option<UndoneBy> {
-        let handler = if record.is_undone() { record.handler() } else { None };
-        let ancestor = Some(record.undone_with()).filter(|it| !it.is_empty());
-        Some(UndoneBy {
-            instance: ancestor.or_else(|| handler.map(|it| it.instance.as_str()))?.to_owned(),
-            is_complete: handler.is_some_and(|it| !it.is_due()),
-            parent: record.parent_instance().unwrap_or_default().to_owned(),
-        })
+impl Preview {
+    /// A refusal that has no step as its cause. `undone_by` is a handler, an ancestor, or empty.
+    pub fn refused(instance: &str, reason: SkipReason, undone_by: &str) -> Preview {
+        let undone = UndoneBy { instance: undone_by.to_owned(), ..Default::default() };
+        let refusal =
+            PreviewRefusal { instance: instance.to_owned(), reason, steps: Vec::new(), undone };
+        Preview { refusal: Some(refusal), ..Default::default() }
     }
-}
 
-/// The steps that a repair takes as done, and the later ones that may have undone them.
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Compensation {
-    /// The completed steps that would not run again, such as a charge.
-    #[prost(message, repeated, tag = "1")]
-    pub before: Vec<StepGroup>,
-    /// The later steps, such as a refund. No repair undoes them.
-    #[prost(message, repeated, tag = "2")]
-    pub after: Vec<StepGroup>,
+    /// Adds the effects on another family, and joins the steps with equal names. Leaves its commands out.
+    pub fn include(&mut self, mut other: Preview) {
+        for (own, other) in [
+            (&mut self.steps, other.steps),
+            (&mut self.undone_steps, other.undone_steps),
+            (&mut self.handler_steps, other.handler_steps),
+            (&mut self.arrivals, other.arrivals),
+            (&mut self.handled_failures, other.handled_failures),
+        ] {
+            *own = merge(std::mem::take(own).into_iter().chain(other));
+        }
+        self.hazards.include(&other.hazards);
+        self.compensation = self.compensation.take().or(other.compensation);
+        self.decisions.append(&mut other.decisions);
+        self.without_steps.append(&mut other.without_steps);
+        self.waiting_parents.extend(other.waiting_parents);
+        self.parents_with_failure += other.parents_with_failure;
+        self.matches.extend(other.matches);
+        self.is_truncated |= other.is_truncated;
+    }
+
+    /// Number of the orchestrations that the commands change. A handler counts for its instance.
+    pub fn changes(&self) -> usize {
+        self.decisions.iter().filter(|it| it.is_change()).count()
+    }
 }
 
 /// Steps with the same kind and name, on which a repair has the same effect.
@@ -190,388 +126,6 @@ pub struct StepGroup {
     pub further_instances: u32,
 }
 
-/// A child whose state decides what the repair of its parent does.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct ChildCheck {
-    /// The query for the child.
-    #[prost(message, required, tag = "1")]
-    pub query: GetRepair,
-    /// The step of the parent that has started the child.
-    #[prost(message, required, tag = "2")]
-    pub step: StepGroup,
-}
-
-/// What the repair of an ancestor, or its own repair, does with an orchestration.
-enum Fate {
-    /// It gets a new history.
-    Rewritten,
-    /// It may start from its beginning.
-    Forgotten,
-    /// It forgets a termination that has come after its failure.
-    Released,
-    Stays,
-    /// It stays, and gives its failure or its termination to its parent.
-    GivesFailure,
-    Refused(SkipReason),
-}
-
-impl GetRepair {
-    pub(crate) fn answer(&self, view: &dyn View) -> RepairAnswer {
-        let is_meant = |record: &InstanceRecord| {
-            self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
-        };
-        let mut record = match read::head(view, &self.at) {
-            Some(record) if is_meant(&record) => record,
-            other => return self.answer_without_child(view, other.as_ref()),
-        };
-        if self.parent.is_some() {
-            // The ancestors have answered for themselves.
-            record.leave_compensation();
-        }
-        let gate = self.gate(view);
-        let history = || History::read(view, &self.at, &record);
-        // A parent waits for an unfinished compensation.
-        let gives_failure = record.due_handler().is_none();
-        let answer = match self.fate(gate, &record) {
-            Fate::Refused(reason) => return refusal(reason),
-            Fate::Stays => RepairAnswer::default(),
-            Fate::GivesFailure => {
-                RepairAnswer { keeps_failure: gives_failure, ..Default::default() }
-            }
-            Fate::Released => {
-                let history = history();
-                let children = needs_of_failed_parent(&history);
-                RepairAnswer {
-                    keeps_failure: gives_failure && self.need() == ChildNeed::Continuation,
-                    hazards: Some(Hazards {
-                        released: vec![self.at.instance.clone()],
-                        ..Default::default()
-                    }),
-                    children: self.child_checks(
-                        view,
-                        &history,
-                        &Rewrite { children, ..Default::default() },
-                    ),
-                    ..Default::default()
-                }
-            }
-            Fate::Forgotten => match gate.pass(&record, self.way_of_forgotten()) {
-                Err(reason) => refusal_of(&record, reason),
-                Ok(_) => {
-                    let history = history();
-                    RepairAnswer {
-                        starts_again: self.need() == ChildNeed::NewResult,
-                        // A restart repeats only the last generation of its root.
-                        further_children: read::earlier_generations(view, &self.at, &record)
-                            .filter(|_| self.parent.is_some()),
-                        ..self.describe(
-                            view,
-                            &history,
-                            &record,
-                            &Rewrite::of_forgotten(&history),
-                            &[],
-                        )
-                    }
-                }
-            },
-            Fate::Rewritten => self.answer_with_rewrite(view, &history(), &record),
-        };
-        RepairAnswer {
-            revision: Some(Revision::of(&record)),
-            execution_id: record.execution_id().to_owned(),
-            parent: record.parent_ref(),
-            ..answer
-        }
-    }
-
-    pub(super) fn gate<'a>(&'a self, view: &'a dyn View) -> Gate<'a> {
-        Gate::of_query(view, &self.at, self.command_set)
-    }
-
-    fn fate(&self, gate: Gate<'_>, record: &InstanceRecord) -> Fate {
-        use ChildNeed::{AnyResult, Continuation, ContinuationIfSafe, Ended, NewResult, NoStop};
-        use Phase::{Active, Cancelled, Completed, Failed, Terminated};
-        let takes_back =
-            self.options.as_ref().is_some_and(|it| it.to_end) && gate.has(Feature::FinalStops);
-        if self.parent.is_none() {
-            return match () {
-                // The command itself refuses an orchestration that has not ended.
-                () if self.is_restart && !self.is_copy && !record.is_terminal() => Fate::Stays,
-                () if self.is_restart => Fate::Forgotten,
-                () if takes_back && record.has_late_termination() => Fate::Released,
-                () => Fate::Rewritten,
-            };
-        }
-        match (self.need(), record.phase()) {
-            _ if self.is_restart => Fate::Forgotten,
-            (Continuation | ContinuationIfSafe | NoStop, _)
-                if takes_back && record.has_late_termination_of_ancestor() =>
-            {
-                Fate::Released
-            }
-            (NewResult, Failed) | (Continuation | ContinuationIfSafe, Terminated | Cancelled) => {
-                Fate::Rewritten
-            }
-            (NewResult, Terminated | Cancelled)
-            | (Ended, Completed | Failed | Terminated | Cancelled) => Fate::Forgotten,
-            (Ended, _) => Fate::Refused(SkipReason::RunningChild),
-            (AnyResult | Continuation, Failed | Terminated | Cancelled) => Fate::GivesFailure,
-            (Continuation, Completed) => Fate::Stays,
-            // Its termination would reach the parent after the reset.
-            (Continuation, phase) if self.has_message || phase != Active => {
-                Fate::Refused(SkipReason::Terminating)
-            }
-            _ => Fate::Stays,
-        }
-    }
-
-    fn way_of_forgotten(&self) -> Rerun {
-        match () {
-            () if self.is_copy => Rerun::Copy,
-            () if self.is_restart => Rerun::Restart,
-            () if self.is_reset => Rerun::ChildOfReset,
-            () => Rerun::ChildOfRewind,
-        }
-    }
-
-    fn answer_with_rewrite(
-        &self,
-        view: &dyn View,
-        history: &History,
-        record: &InstanceRecord,
-    ) -> RepairAnswer {
-        let (step, options) = (self.step.as_ref(), self.options.as_ref());
-        let rewrite = Rewrite::of(self.gate(view), history, record, step, options);
-        let rewrite = rewrite.and_then(|(rewrite, _)| match step {
-            Some(_) => Ok(rewrite),
-            None => check_wrapped_cause(history, options).map(|()| rewrite),
-        });
-        match rewrite {
-            Ok(rewrite) => self.describe(
-                view,
-                history,
-                record,
-                &rewrite,
-                &unlisted_steps(history, record, &rewrite),
-            ),
-            Err((reason, steps)) => {
-                // The first step has another meaning than the others.
-                let (first, others) = steps.split_at(steps.len().min(1));
-                let groups = |steps: &[usize]| {
-                    merge(steps.iter().map(|it| group(history, (*it, StepEffect::Forgotten))))
-                };
-                let failed = first.first().filter(|_| reason == SkipReason::NewSteps);
-                RepairAnswer {
-                    steps: [groups(first), groups(others)].concat(),
-                    compensation: failed.and_then(|step| compensation(history, *step)),
-                    ..refusal_of(record, reason)
-                }
-            }
-        }
-    }
-
-    /// Says what a safe rewrite does. The history lacks the steps in `unlisted`.
-    fn describe(
-        &self,
-        view: &dyn View,
-        history: &History,
-        record: &InstanceRecord,
-        rewrite: &Rewrite,
-        unlisted: &[StepGroup],
-    ) -> RepairAnswer {
-        let mut steps = merge(rewrite.effects.iter().map(|it| group(history, *it)));
-        let timers = self.overdue_timers(self.gate(view), history, record, rewrite);
-        steps.extend(timers.map(|it| group(history, (it, StepEffect::FiresAtOnce))));
-        steps.extend_from_slice(unlisted);
-
-        let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
-        let has_ended_child =
-            |step: &Step| step.child.is_some() && step.last.is_some_and(|end| rewrite.keeps(end));
-        let is_continued_child = rewrite.mode.is_to_end() && self.parent.is_some();
-        let hazards = Hazards {
-            has_deadline: rules.deadline_for(record, self.now).is_some(),
-            continued_children: Vec::from_iter(
-                is_continued_child.then(|| self.at.instance.clone()),
-            ),
-            may_leave_descendants: rewrite.mode.is_to_end()
-                && (history.steps.iter().any(has_ended_child)
-                    || read::earlier_generations(view, &self.at, record).is_some()),
-            ..Hazards::of(history, record, rewrite)
-        };
-        let arriving = rewrite.steps_with(StepEffect::ArrivesAgain);
-        let senders: BTreeSet<_> =
-            arriving.iter().map(|it| history.sender(&history.steps[*it])).collect();
-        RepairAnswer {
-            steps,
-            step: rewrite.mode.reset_step().map(|step| step as u32),
-            compensation: rewrite.mode.reset_step().and_then(|step| compensation(history, step)),
-            hazards: Some(hazards),
-            children: self.child_checks(view, history, rewrite),
-            senders: senders.into_iter().collect(),
-            ..Default::default()
-        }
-    }
-
-    /// Answers for a child that was purged or replaced, or that has not started yet. `other` has its id now.
-    fn answer_without_child(
-        &self,
-        view: &dyn View,
-        other: Option<&InstanceRecord>,
-    ) -> RepairAnswer {
-        if matches!(self.need(), ChildNeed::NoStop | ChildNeed::ContinuationIfSafe) {
-            return RepairAnswer::default();
-        }
-        let starts_again = self.need() != ChildNeed::Ended;
-        let is_replaced =
-            other.is_some_and(|it| it.parent().is_none() && it.created() >= self.since);
-        if self.has_message && self.need() == ChildNeed::Continuation {
-            // A termination may follow the message that the child still lacks.
-            return refusal(SkipReason::Terminating);
-        }
-        if self.has_message {
-            return if starts_again || self.is_restart {
-                RepairAnswer::default()
-            } else {
-                refusal(SkipReason::RunningChild)
-            };
-        }
-        if starts_again && is_replaced && self.options.is_some() {
-            return refusal(SkipReason::ChildReplaced);
-        }
-        if self.need() == ChildNeed::Continuation {
-            return refusal(SkipReason::ChildPurged);
-        }
-        if let Some(other) = other.filter(|_| starts_again)
-            && let Err(reason) =
-                self.gate(view).pass(other, if self.is_copy { Rerun::Copy } else { Rerun::Restart })
-        {
-            return refusal_of(other, reason);
-        }
-        let first_of_other = other.map(|it| {
-            it.first_generation().filter(|first| *first > 0).unwrap_or_else(|| it.generation())
-        });
-        let further_children = Some(EarlierGenerations {
-            instance: self.at.instance.clone(),
-            first: 0,
-            current: first_of_other.unwrap_or(u64::MAX),
-            created: self.since,
-        });
-        let lost_handler = self.due_handler.clone();
-        RepairAnswer { starts_again, further_children, lost_handler, ..Default::default() }
-    }
-
-    /// Returns the timers that fire at once after the repair.
-    pub(super) fn overdue_timers(
-        &self,
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
-        rewrite: &Rewrite,
-    ) -> impl Iterator<Item = usize> {
-        let shift = TimerShift::of(gate, record, self.options.as_ref(), self.now);
-        let is_overdue = move |number: &usize| {
-            let step = &history.steps[*number];
-            let Some(due) = history.due(step) else { return false };
-            if rewrite.renewed_timers.contains_key(number) {
-                return false;
-            }
-            if !rewrite.keeps(step.first) {
-                return due <= self.now
-                    && rewrite
-                        .mode
-                        .reset_step()
-                        .is_some_and(|target| is_created_with_old_clock(history, target, *number));
-            }
-            match step.last {
-                Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
-                None => shift.moved(due) <= self.now,
-            }
-        };
-        (0..history.steps.len()).filter(is_overdue)
-    }
-
-    fn child_checks(
-        &self,
-        view: &dyn View,
-        history: &History,
-        rewrite: &Rewrite,
-    ) -> Vec<ChildCheck> {
-        let receivers = receivers_of_messages(view, history);
-        let check = |(number, need): &(usize, ChildNeed)| {
-            let step = &history.steps[*number];
-            let (item, child) = step.child.as_ref()?;
-            let at = InstanceKey::new(self.at.hub, child.instance.clone());
-            let handler = child.report.as_ref().and_then(|it| it.handler.as_ref());
-            let query = GetRepair {
-                has_message: step.last.is_none() && receivers.contains(&at),
-                at,
-                step: matches!(need, ChildNeed::Continuation | ChildNeed::ContinuationIfSafe)
-                    .then(StepRef::default),
-                parent: Some(ParentRef {
-                    instance: self.at.instance.clone(),
-                    link: child.link(item),
-                }),
-                need: rewrite.need_of(child, *need).into(),
-                options: self.options.as_ref().map(RepairOptions::of_child),
-                now: self.now,
-                since: time_of(&history.encoded[step.first]),
-                due_handler: handler.filter(|it| it.is_due()).map(|it| it.instance.clone()),
-                ..Default::default()
-            };
-            Some(ChildCheck { query, step: group(history, (*number, StepEffect::StartsAgain)) })
-        };
-        rewrite.children.iter().chain(&rewrite.failed_children).filter_map(check).collect()
-    }
-}
-
-/// Returns the instances to which the outbox has a message, if a child of the history has no result.
-pub(super) fn receivers_of_messages(view: &dyn View, history: &History) -> BTreeSet<InstanceKey> {
-    if !history.steps.iter().any(|it| it.child.is_some() && it.last.is_none()) {
-        return BTreeSet::new();
-    }
-    read::outbox_after(view, None, MESSAGES_MAX).into_iter().map(|(_, receiver)| receiver).collect()
-}
-
-fn refusal(reason: SkipReason) -> RepairAnswer {
-    RepairAnswer { refusal: Some(reason.into()), ..Default::default() }
-}
-
-/// Also names the handler or the ancestor that is the cause.
-fn refusal_of(record: &InstanceRecord, reason: SkipReason) -> RepairAnswer {
-    let due = record.due_handler().filter(|_| reason == SkipReason::DueCompensation);
-    let due = due.map(|it| UndoneBy { instance: it.clone(), ..Default::default() });
-    RepairAnswer { undone: due.or_else(|| UndoneBy::of(record)), ..refusal(reason) }
-}
-
-/// Returns what a repair does with things that are no steps of the history: lost events, and the steps of an earlier repair.
-fn unlisted_steps(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Vec<StepGroup> {
-    let group = |effect: StepEffect, kind: StepKind, name: &str, count| StepGroup {
-        effect: effect.into(),
-        kind: kind.into(),
-        name: name.to_owned(),
-        count,
-        instance: history.instance.clone(),
-        number: history.steps.len() as u32,
-        further_instances: 0,
-    };
-    let lost = Some(record.kept().dropped()).filter(|count| *count > 0);
-    let lost = lost.map(|count| {
-        group(
-            StepEffect::Dropped,
-            StepKind::EventReceived,
-            "An event beyond the limits of a history",
-            count,
-        )
-    });
-    let repeated =
-        rewrite.due_turn.iter().flat_map(|turn| &turn.steps).filter(|it| it.failure.is_some());
-    let repeated = repeated.map(|RepeatedStep { name, .. }| {
-        let name = if name.is_empty() { "A step of the last repair" } else { name };
-        group(StepEffect::RepeatsUnknown, StepKind::Activity, name, 1)
-    });
-    merge(lost.into_iter().chain(repeated))
-}
-
 pub(super) fn group(history: &History, (number, effect): (usize, StepEffect)) -> StepGroup {
     StepGroup {
         effect: effect.into(),
@@ -584,8 +138,13 @@ pub(super) fn group(history: &History, (number, effect): (usize, StepEffect)) ->
     }
 }
 
+/// Joins steps whose effect has no meaning, such as the causes of a refusal.
+pub(super) fn groups(history: &History, steps: impl IntoIterator<Item = usize>) -> Vec<StepGroup> {
+    merge(steps.into_iter().map(|number| group(history, (number, StepEffect::RunsAgain))))
+}
+
 /// Joins the groups with the same effect, kind and name. The order is that of their first steps.
-pub(super) fn merge(groups: impl IntoIterator<Item = StepGroup>) -> Vec<StepGroup> {
+pub fn merge(groups: impl IntoIterator<Item = StepGroup>) -> Vec<StepGroup> {
     let (mut merged, mut places) = (Vec::<StepGroup>::new(), BTreeMap::new());
     for group in groups {
         let place =

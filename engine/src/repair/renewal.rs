@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use super::{History, StepKind};
+use super::{History, Rewrite, StepKind};
 use crate::command::{Feature, RepairOptions};
 use crate::rerun::Gate;
 use crate::state::InstanceRecord;
@@ -63,8 +63,31 @@ pub(super) fn renewed_timers(history: &History, target: usize) -> BTreeMap<usize
     timers
 }
 
+/// Returns the timers that fire at once after a repair.
+pub(super) fn overdue_timers(
+    history: &History,
+    rewrite: &Rewrite,
+    shift: TimerShift,
+    now: i64,
+) -> impl Iterator<Item = usize> {
+    let is_overdue = move |number: &usize| {
+        let step = &history.steps[*number];
+        let Some(due) = history.due(step) else { return false };
+        let has_old_clock = |target| is_created_with_old_clock(history, target, *number);
+        match step.last {
+            _ if rewrite.renewed_timers.contains_key(number) => false,
+            _ if !rewrite.keeps(step.first) => {
+                due <= now && rewrite.mode.reset_step().is_some_and(has_old_clock)
+            }
+            Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
+            None => shift.moved(due) <= now,
+        }
+    };
+    (0..history.steps.len()).filter(is_overdue)
+}
+
 /// Whether the replay after a reset reaches a forgotten step without any new event. An event would bring a new time.
-pub(super) fn is_created_with_old_clock(history: &History, target: usize, step: usize) -> bool {
+fn is_created_with_old_clock(history: &History, target: usize, step: usize) -> bool {
     let turn_of = |step: usize| history.turns[history.steps[step].first];
     step >= target && history.steps[target].kind.is_request() && turn_of(step) == turn_of(target)
 }

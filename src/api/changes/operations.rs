@@ -15,7 +15,7 @@ use crate::api::instances::starts::{
     EventRequest, StartRequest, StartedInstance, send_event, start,
 };
 use crate::api::model::{
-    AddedRuns, CreatedJob, JobRequest, JobState, RepairReport, SentEvent, ServerScheduleChange,
+    AddedRuns, CreatedJob, JobRequest, JobState, RepairPreview, SentEvent, ServerScheduleChange,
     StepRequest,
 };
 use crate::input::payload;
@@ -143,13 +143,13 @@ pub(crate) struct RepairInstance {
 }
 
 impl Operation for RepairInstance {
-    type Output = RepairReport;
+    type Output = RepairPreview;
 
     fn call(&self) -> (Call, String) {
         (Call::RepairInstance, self.id.clone())
     }
 
-    async fn execute(self, actor: Actor<'_>) -> Result<Done<RepairReport>, Status> {
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<RepairPreview>, Status> {
         let hub = actor.view().await?;
         Box::pin(hub.repair_family(&self.id, &self.options)).await.map(Done::new)
     }

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use crate::api::actions::{Action, CancelOptions};
 use crate::api::model::{HubView, excerpt};
-use crate::api::repairs::advice::RETRIES_ANYWAY;
+use crate::api::repairs::step_control::RETRIES_ANYWAY;
 use crate::api::{Api, propose, status};
 use crate::engine::command::{Cancel, CopyEndRules};
 use crate::engine::read;

@@ -7,7 +7,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use tonic::Status;
 
 use crate::api::model::HubView;
-use crate::api::repairs::advice::RETRIES_ANYWAY;
+use crate::api::repairs::step_control::RETRIES_ANYWAY;
 use crate::api::{Api, read_partition};
 use crate::engine::command::Waive;
 use crate::engine::read::{self, GetHead};

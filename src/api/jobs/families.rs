@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use durahub_proto::ErrorReason;
 use tonic::{Code, Status};
 
-use crate::api::model::RepairReport;
+use crate::api::model::RepairPreview;
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
-use crate::engine::repair::{FamilyPlan, FamilyRequest, GetDiagnosis};
+use crate::engine::repair::{FamilyRequest, GetDiagnosis, Preview};
 use crate::engine::state::{JobRecord, JobSpec, SkipReason, SkippedInstance};
 
 /// A runner remembers this many matches. Beyond them, it reads a family again.
@@ -55,20 +55,20 @@ impl Api {
         &self,
         spec: &JobSpec,
         targets: Vec<String>,
-    ) -> Result<RepairReport, Status> {
+    ) -> Result<RepairPreview, Status> {
         let request = FamilyRequest { attempt: self.now(), ..self.job_request(spec).await? };
-        let mut all = FamilyPlan::default();
+        let mut all = Preview::default();
         for instance in targets {
             if !all.matches.contains_key(&instance) {
                 all.include(self.plan_for_match(&instance, &request).await?);
             }
         }
-        let mut report = RepairReport::of_pass(&all, &request);
-        if report.is_waiting {
+        let mut preview = RepairPreview::of_plan(&all, &request, false);
+        if preview.is_waiting {
             let text = "a job makes one pass, and does not wait for handlers; run it again when they have completed";
-            report.warnings.push(text.to_owned());
+            preview.warnings.push(text.to_owned());
         }
-        Ok(report)
+        Ok(preview)
     }
 
     async fn job_request(&self, spec: &JobSpec) -> Result<FamilyRequest, Status> {
@@ -97,16 +97,12 @@ impl Api {
         Ok(found.is_match && current.is_some_and(|it| it.instance == id && it.is_due()))
     }
 
-    async fn plan_for_match(
-        &self,
-        id: &str,
-        request: &FamilyRequest,
-    ) -> Result<FamilyPlan, Status> {
+    async fn plan_for_match(&self, id: &str, request: &FamilyRequest) -> Result<Preview, Status> {
         if self.is_handler_of_match(id, request).await? {
-            return Ok(FamilyPlan::default());
+            return Ok(Preview::default());
         }
         match Box::pin(self.plan_family(id, request.clone())).await {
-            Err(status) if status.code() == Code::NotFound => Ok(FamilyPlan::default()),
+            Err(status) if status.code() == Code::NotFound => Ok(Preview::default()),
             plan => plan,
         }
     }

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use crate::api::actions::{Action, ActionRequest};
 use crate::api::model::{HubView, RepairOptions, Time};
-use crate::api::repairs::view::stored_options;
+use crate::api::repairs::rewind::stored_options;
 use crate::engine::command;
 use crate::engine::read::ListFilter;
 use crate::engine::state::{JobAction, JobSpec};

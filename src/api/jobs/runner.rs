@@ -223,7 +223,9 @@ impl Api {
         let mut refused = Vec::new();
         for (instance, checked) in self.check_repairs(hub, targets, step, &options).await? {
             match checked {
-                Ok(checked) => options.forgotten_senders.extend(checked.options.forgotten_senders),
+                Ok(checked) => options
+                    .forgotten_senders
+                    .extend(checked.command.options.unwrap_or_default().forgotten_senders),
                 Err(reason) => refused.push(SkippedInstance { instance, reason: reason.into() }),
             }
         }

@@ -14,11 +14,10 @@ use crate::api::instances::filter;
 use crate::api::instances::list::StateDetail;
 use crate::api::model::{
     Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, InstanceStatus, JobRequest,
-    RepairReport, StatusCounts, Time,
+    RepairPreview, StatusCounts, Time, affected_steps, skip_text,
 };
 use crate::api::pages::PAGE_MAX;
-use crate::api::repairs::advice;
-use crate::api::repairs::view::affected_steps;
+use crate::api::repairs::warnings::warnings;
 use crate::api::{Api, propose, read_partition};
 use crate::engine::command::{CreateJob, SetJobState};
 use crate::engine::read::{EndState, GetJobs, GetState, ListFilter};
@@ -72,7 +71,7 @@ pub(crate) struct DryRun {
     pub(crate) steps: Vec<AffectedSteps>,
     /// For the action `repair`: what its pass would do in the families of the checked instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) repair: Option<RepairReport>,
+    pub(crate) repair: Option<RepairPreview>,
     /// The first ten matches.
     pub(crate) examples: Vec<Instance>,
     /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
@@ -141,11 +140,17 @@ pub(crate) struct Skipped {
 }
 
 impl DryRun {
+    /// The effects on the steps of all targets, as one preview.
+    pub(crate) fn preview(&self) -> RepairPreview {
+        let of_steps = || RepairPreview { steps: self.steps.clone(), ..Default::default() };
+        self.repair.clone().unwrap_or_else(of_steps)
+    }
+
     fn refuse(&mut self, instance_id: String, reason: SkipReason) {
         self.refused += 1;
         self.affected -= 1;
         if self.refused_instances.len() < EXAMPLES {
-            let reason = skip_text(reason).to_owned();
+            let reason = skip_text(reason);
             self.refused_instances.push(Skipped { instance_id, reason });
         }
     }
@@ -190,13 +195,13 @@ impl HubView {
         for (instance_id, checked) in checks.await? {
             found.checked += 1;
             match checked {
-                Ok(checked) => all.include(&checked.preview),
+                Ok(checked) => all.include(checked.preview),
                 Err(reason) => found.refuse(instance_id, reason),
             }
         }
         found.notes.extend(Box::pin(self.handler_warning(&all.hazards.handlers)).await);
-        found.notes.extend(advice::warnings(&all, request.shift_timers));
-        found.steps = affected_steps("", all.steps());
+        found.notes.extend(warnings(&all, request.shift_timers));
+        found.steps = affected_steps("", &all.steps);
         Ok(found)
     }
 
@@ -412,11 +417,11 @@ impl Api {
 fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
     let (stored, starts_at) = (record.spec.action(), Time(record.created + UNDO_TIME));
     let to_end = record.spec.options.as_ref().is_some_and(|it| it.to_end);
-    let skipped =
-        progress.iter().flat_map(|part| &part.first_skipped).take(SKIPPED_KEPT).map(|it| Skipped {
-            instance_id: it.instance.clone(),
-            reason: skip_text(it.reason()).to_owned(),
-        });
+    let skipped = progress
+        .iter()
+        .flat_map(|part| &part.first_skipped)
+        .take(SKIPPED_KEPT)
+        .map(|it| Skipped { instance_id: it.instance.clone(), reason: skip_text(it.reason()) });
     Job {
         number: record.number,
         result_filter: match stored {
@@ -451,86 +456,5 @@ fn job_of(record: JobRecord, progress: &[&JobProgress]) -> Job {
         changed: progress.iter().map(|part| part.changed).sum(),
         skipped: progress.iter().map(|part| part.skipped).sum(),
         skipped_instances: skipped.collect(),
-    }
-}
-
-/// One or two short sentences, without ids.
-pub(crate) fn skip_text(reason: SkipReason) -> &'static str {
-    match reason {
-        SkipReason::WrongStatus => "The status of the instance does not allow this action.",
-        SkipReason::InboxFull => {
-            "Too many events wait for the instance (limits.max_waiting_events)."
-        }
-        SkipReason::LocksLost => {
-            "The instance failed inside a critical section. Restart it instead."
-        }
-        SkipReason::Child => "The instance is a child. Its parent runs it again, or cancels it.",
-        SkipReason::Cancelling => "The instance is being cancelled or undone.",
-        SkipReason::Undone => "A handler has undone steps of the instance, or of a descendant.",
-        SkipReason::UndoneAncestor => {
-            "The compensation of an ancestor includes the steps of the instance."
-        }
-        SkipReason::RunningHandler => {
-            "The handler of the instance, or of a descendant, has not ended."
-        }
-        SkipReason::Handler => "The instance is a handler, or a descendant of one.",
-        SkipReason::DueCompensation => {
-            "An unfinished compensation needs the instance. Repair its handler, or waive it."
-        }
-        SkipReason::Waived => "The instance belongs to a handler that is waived.",
-        SkipReason::CopyOfHandler => {
-            "The instance belongs to a compensation. Restart it with its own id."
-        }
-        SkipReason::OutdatedHandler => {
-            "The instance belongs to a compensation whose instance may have run again. Repair it alone, or waive it."
-        }
-        SkipReason::RunsOnce => "The instance, or a descendant, has the rule once.",
-        SkipReason::ActiveDescendant => "A descendant of the instance has not ended.",
-        SkipReason::NewSteps => "New steps have followed the failure. Reset the instance instead.",
-        SkipReason::NoSuchStep => "The history has no step with this name.",
-        SkipReason::InCriticalSection => "The step is inside a critical section.",
-        SkipReason::OpenEntityCall => "An entity has not answered a call of the instance yet.",
-        SkipReason::Terminating => "The termination of the instance was requested.",
-        SkipReason::RunningChild => {
-            "A child would start from its beginning while it or its descendant is still running."
-        }
-        SkipReason::Terminated => "The instance was terminated, although its status is Failed.",
-        SkipReason::ChildReplaced => {
-            "A new start has replaced a child, and the repair would overwrite that instance."
-        }
-        SkipReason::NoSuchEvent => {
-            "An event to drop is not among the external events from the step on."
-        }
-        SkipReason::OpenStep => "The instance has an open activity, entity call or lock.",
-        SkipReason::NeedsPerson => {
-            "The instance, or a descendant, needs a person. The preview of its repair says why."
-        }
-        SkipReason::NeedsStartOver => {
-            "The instance, or a descendant, was undone, and can only start over."
-        }
-        SkipReason::UnsafeDescendant => "A descendant cannot continue safely.",
-        SkipReason::NotTerminated => {
-            "The instance is not terminated, or has continued with its parent."
-        }
-        SkipReason::Cancelled => "The instance, or a descendant, was cancelled.",
-        SkipReason::HandlerHasBegun => {
-            "The handler of the instance, or of a descendant, has begun a step."
-        }
-        SkipReason::ParentHasFailure => {
-            "The instance is a child. It continues only with a terminated parent that still awaits it."
-        }
-        SkipReason::Stopped => "The instance or a descendant was cancelled or terminated.",
-        SkipReason::Overtaken => "The code may have given a step up for an event.",
-        SkipReason::ChildPurged => "A terminated child of the instance was purged.",
-        SkipReason::EarlierOpenStep => "An activity from before the last steps has no result.",
-        SkipReason::TimedOut => "A timer of the last steps has fired, or is overdue.",
-        SkipReason::MixedSteps => "One of the last steps may have lost a race against another.",
-        SkipReason::MayHaveEnded => "A timer or an event may have ended the code.",
-        SkipReason::EventsDropped => "The instance had no room to keep an event.",
-        SkipReason::TooManyEvents => "Too many events of the instance are unread.",
-        SkipReason::InterruptedRepair => "The code has failed before the step of the last repair.",
-        SkipReason::NeedsHandler => {
-            "The instance has failed, so its handler can no longer start. Terminate it instead."
-        }
     }
 }

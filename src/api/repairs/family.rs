@@ -6,13 +6,13 @@ use durahub_proto::{ErrorReason, Text};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use super::repair::READS_AT_ONCE;
+use super::checks::MEMBERS_AT_ONCE;
+use crate::api::Api;
 use crate::api::actions::FamilyOptions;
-use crate::api::model::{HubView, RepairReport};
+use crate::api::model::{HubView, RepairPreview};
 use crate::api::status::from_rejection;
-use crate::api::{Api, read_partition};
 use crate::engine::command::{RepairFamily, RepairOptions};
-use crate::engine::repair::{Family, FamilyPlan, FamilyRequest, GetDiagnosis, Treatment};
+use crate::engine::repair::{Family, FamilyRequest, Preview, Treatment};
 use crate::engine::state::SkipReason;
 use crate::engine::{Command, Rejection};
 
@@ -22,27 +22,28 @@ impl HubView {
         &self,
         id: &str,
         options: &FamilyOptions,
-    ) -> Result<RepairReport, Status> {
+    ) -> Result<RepairPreview, Status> {
         let request = self.family_request(options).await?;
-        let mut report =
-            RepairReport::preview(&self.api.plan_family(id, request.clone()).await?, &request);
-        if report.groups.is_empty() {
-            report.waits_for = self.waiting_reasons(id).await?.into_iter().next().map(|it| it.text);
+        let plan = self.api.plan_family(id, request.clone()).await?;
+        let mut preview = RepairPreview::of_plan(&plan, &request, true);
+        if preview.groups.is_empty() {
+            preview.waits_for =
+                self.waiting_reasons(id).await?.into_iter().next().map(|it| it.text);
         }
-        Ok(report)
+        Ok(preview)
     }
 
     pub(crate) async fn repair_family(
         &self,
         id: &str,
         options: &FamilyOptions,
-    ) -> Result<RepairReport, Status> {
+    ) -> Result<RepairPreview, Status> {
         let reason = options.reason.clone().map(Text::from);
         self.api.check_payload("reason", reason.as_ref())?;
         let request = self.family_request(options).await?;
         let mut plan = self.api.plan_family(id, request.clone()).await?;
         self.api.execute_plan(&mut plan, reason).await?;
-        Ok(RepairReport::of_pass(&plan, &request))
+        Ok(RepairPreview::of_plan(&plan, &request, false))
     }
 
     async fn family_request(&self, options: &FamilyOptions) -> Result<FamilyRequest, Status> {
@@ -75,7 +76,7 @@ impl Api {
         &self,
         id: &str,
         mut request: FamilyRequest,
-    ) -> Result<FamilyPlan, Status> {
+    ) -> Result<Preview, Status> {
         let hub = request.hub;
         request.options.has_repair_turn = true;
         request.command_set = self.command_set();
@@ -87,12 +88,18 @@ impl Api {
                 false => None,
             };
             if refusal == Some(SkipReason::Waived) {
-                return Ok(FamilyPlan::default());
+                return Ok(Preview::default());
             }
             let is_outdated = refusal == Some(SkipReason::OutdatedHandler);
             let line = ancestors.iter().rev().map(|(id, _)| id.clone()).collect();
             let request = FamilyRequest { line, is_outdated, now: self.now(), ..request.clone() };
-            let family = self.read_family(Family::new(request)).await?;
+            let mut family = Family::new(request);
+            while let queries = family.queries()
+                && !queries.is_empty()
+            {
+                let answers = self.ask_members(queries, |it| &it.at).await?;
+                answers.into_iter().for_each(|answer| family.add(answer));
+            }
             if family.has_chosen() {
                 return Ok(family.plan());
             }
@@ -101,26 +108,11 @@ impl Api {
         Err(from_rejection(Rejection::NotFound { instance: id.to_owned() }))
     }
 
-    async fn read_family(&self, mut family: Family) -> Result<Family, Status> {
-        let ask = |query: GetDiagnosis| {
-            read_partition(self.0.partitions.of(query.at.hub, &query.at.instance), query)
-        };
-        loop {
-            let queries = family.queries();
-            if queries.is_empty() {
-                return Ok(family);
-            }
-            let answers: Vec<_> =
-                stream::iter(queries).map(&ask).buffered(READS_AT_ONCE).try_collect().await?;
-            answers.into_iter().for_each(|answer| family.add(answer));
-        }
-    }
-
     /// Proposes the commands of a pass. An orchestration that has changed since its diagnosis waits for the next pass.
     /// Returns whether all commands were accepted.
     pub(crate) async fn execute_plan(
         &self,
-        plan: &mut FamilyPlan,
+        plan: &mut Preview,
         reason: Option<Text>,
     ) -> Result<bool, Status> {
         let commands = std::mem::take(&mut plan.commands);
@@ -148,7 +140,7 @@ impl Api {
         let propose =
             |command| self.propose_repair(RepairFamily { reason: reason.cloned(), ..command });
         let proposals: Vec<_> = commands.into_iter().map(propose).collect();
-        stream::iter(proposals).buffered(READS_AT_ONCE).try_collect().await
+        stream::iter(proposals).buffered(MEMBERS_AT_ONCE).try_collect().await
     }
 
     async fn propose_repair(&self, command: RepairFamily) -> Result<bool, Status> {

@@ -3,31 +3,36 @@
 use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
-use super::advice::{self, Attempt};
 use crate::api::instances::keyed_requests::with_key;
 use crate::api::model::{HubView, Obstacle, RepairPreview};
 use crate::api::{Api, read_partition};
 use crate::engine::command::{Feature, RepairOptions, RequestKey, Restart, Start};
 use crate::engine::functions::SOURCE_TAG;
 use crate::engine::read::GetState;
-use crate::engine::repair::{GetRepair, Preview, PreviewRefusal};
+use crate::engine::repair::{GetRepair, Preview};
 use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
 use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 
 impl HubView {
-    /// Only the refusal of the preview is set.
+    /// Shows which steps a restart would repeat, or why it is refused.
     pub(crate) async fn preview_restart(
         &self,
         id: &str,
         undoes_anyway: bool,
     ) -> Result<RepairPreview, Status> {
-        let preview = self.api.check_restart(self.id, id, false, undoes_anyway).await?;
-        Ok(RepairPreview {
-            refusal: advice::refusal(&self.name, id, Attempt::Restart, &preview),
-            obstacle: Obstacle::of(&preview),
-            ..Default::default()
-        })
+        let check = self.api.check_family(query(self.id, id, false), undoes_anyway);
+        let preview = Box::pin(check).await?.preview;
+        // The warnings concern a history that goes on, and a restart keeps none.
+        let mut shown =
+            RepairPreview { warnings: Vec::new(), ..RepairPreview::of(id, &preview, false) };
+        shown.explain_refusal(&self.name, id, "restarted", None, &preview);
+        Ok(shown)
     }
+}
+
+fn query(hub: HubId, id: &str, is_copy: bool) -> GetRepair {
+    let (at, options) = (InstanceKey::new(hub, id), Some(RepairOptions::default()));
+    GetRepair { at, options, is_restart: true, is_copy, ..Default::default() }
 }
 
 impl Api {
@@ -45,11 +50,7 @@ impl Api {
         } = request;
         let check =
             self.check_restart(hub, &instance_id, restart_with_new_instance_id, undo_anyway);
-        let (preview, hub_name) = (check.await?, self.0.dispatch.hub_name(hub));
-        if let Some(refusal) = advice::refusal(&hub_name, &instance_id, Attempt::Restart, &preview)
-        {
-            return Err(ErrorReason::RepairRefused.error(refusal));
-        }
+        self.refuse_restart(hub, &instance_id, &check.await?)?;
         let (target, command) = if restart_with_new_instance_id {
             let mut request = self.build_copy_request(hub, &instance_id).await?;
             if names_source {
@@ -117,14 +118,13 @@ impl Api {
 
     async fn check_replaced_family(&self, hub: HubId, id: &str) -> Result<(), Status> {
         // Like a copy, the new run need not meet the old children, so only their compensations count.
-        let preview = match self.check_restart(hub, id, true, false).await {
-            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-            preview => preview?,
-        };
+        let preview = self.check_restart(hub, id, true, false).await?;
         let is_unfinished = |it: &Obstacle| {
             matches!(it.reason, SkipReason::DueCompensation | SkipReason::UndoneAncestor)
         };
-        let Some(Obstacle { instance, .. }) = Obstacle::of(&preview).filter(is_unfinished) else {
+        let Some(Obstacle { instance, .. }) =
+            Obstacle::of(id, None, &preview).filter(is_unfinished)
+        else {
             return Ok(());
         };
         Err(ErrorReason::InstanceExists.error(format!(
@@ -149,54 +149,48 @@ impl Api {
         }
         let (original, preview) = match (Box::pin(self.record(hub, id)).await?, source, handled) {
             (None, Some(source), _) => {
-                (source, Box::pin(self.check_restart(hub, source, true, false)).await)
+                (source, self.check_restart(hub, source, true, false).await?)
             }
             (None, None, Some(handled)) => {
-                (id, Box::pin(self.check_purged_handler(hub, id, handled)).await)
+                // After the purge of a handler, only its instance knows of the waiver.
+                let instance = Box::pin(self.record(hub, handled)).await?;
+                match instance.as_ref().and_then(|it| it.handler()) {
+                    Some(it) if it.instance == *id && it.is_waived => {
+                        (id, Preview::refused(id, SkipReason::Waived, ""))
+                    }
+                    _ => return Ok(()),
+                }
             }
             (Some(old), _, Some(_)) if old.is_terminal() => {
-                (id, Box::pin(self.check_restart(hub, id, false, false)).await)
+                (id, self.check_restart(hub, id, false, false).await?)
             }
             _ => return Ok(()),
         };
-        let preview = match preview {
-            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-            preview => preview?,
-        };
-        advice::refusal(&self.0.dispatch.hub_name(hub), original, Attempt::Restart, &preview)
-            .map_or(Ok(()), |refusal| Err(ErrorReason::RepairRefused.error(refusal)))
+        self.refuse_restart(hub, original, &preview)
     }
 
-    /// After the purge of a handler, only its instance knows of the waiver.
-    async fn check_purged_handler(
-        &self,
-        hub: HubId,
-        id: &str,
-        handled: &str,
-    ) -> Result<Preview, Status> {
-        let mut preview = Preview::default();
-        let handler = self.record(hub, handled).await?.and_then(|it| it.handler().cloned());
-        preview.refusal = handler.filter(|it| it.instance == id && it.is_waived).map(|it| {
-            PreviewRefusal { instance: it.instance, reason: SkipReason::Waived, steps: Vec::new() }
-        });
-        Ok(preview)
-    }
-
-    /// Asks an orchestration and its descendants whether they may run again. Only the refusal of the preview has a meaning.
+    /// Asks an orchestration and its descendants whether a rule forbids that they run again. A missing one has no such rule.
     async fn check_restart(
         &self,
         hub: HubId,
-        instance: &str,
+        id: &str,
         is_copy: bool,
         undoes_anyway: bool,
     ) -> Result<Preview, Status> {
-        if !self.has_obstacles(hub) || is_entity(instance) {
+        if !self.has_obstacles(hub) || is_entity(id) {
             return Ok(Preview::default());
         }
-        let at = InstanceKey::new(hub, instance);
-        let query = GetRepair { at, is_restart: true, is_copy, ..Default::default() };
-        let check = self.check_family(query, RepairOptions::default(), undoes_anyway);
-        Ok(Box::pin(check).await?.preview)
+        match Box::pin(self.check_family(query(hub, id, is_copy), undoes_anyway)).await {
+            Err(status) if status.code() == tonic::Code::NotFound => Ok(Preview::default()),
+            checked => Ok(checked?.preview),
+        }
+    }
+
+    /// Fails if the preview has a refusal.
+    fn refuse_restart(&self, hub: HubId, id: &str, preview: &Preview) -> Result<(), Status> {
+        let Some(obstacle) = Obstacle::of(id, None, preview) else { return Ok(()) };
+        let message = obstacle.message(&self.0.dispatch.hub_name(hub), id, "restarted");
+        Err(ErrorReason::RepairRefused.error(message))
     }
 
     /// Returns the targets of a job that must not be restarted.
@@ -208,10 +202,7 @@ impl Api {
     ) -> Result<Vec<SkippedInstance>, Status> {
         let mut refused = Vec::new();
         for instance in instances {
-            let refusal = match self.check_restart(hub, &instance, is_copy, false).await {
-                Err(status) if status.code() == tonic::Code::NotFound => continue,
-                preview => preview?.refusal,
-            };
+            let refusal = self.check_restart(hub, &instance, is_copy, false).await?.refusal;
             refused
                 .extend(refusal.map(|it| SkippedInstance { instance, reason: it.reason.into() }));
         }

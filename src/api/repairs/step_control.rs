@@ -7,20 +7,21 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::advice::RETRIES_ANYWAY;
-use super::repair::RepairRequest;
-use super::view::step_ref;
+use super::rewind::{RepairRequest, step_ref};
 use crate::api::model::{
     Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step, StepKind, StepState,
     excerpt,
 };
 use crate::api::{Api, read_partition};
-use crate::engine::InstanceKey;
-use crate::engine::command::{self, ControlStep, Feature, StepControl, StepResult, TaskId};
+use crate::engine::command::{ControlStep, Feature, StepControl, StepResult, TaskId};
 use crate::engine::read::{FindQueuedEvents, QueuedEvent};
 use crate::engine::repair::GetNextAttempts;
+use crate::engine::{Command, InstanceKey};
 use crate::input::choice::{deserialize_by_name, one_of};
 use crate::input::payload;
+
+/// The callers that retry a failure although it is marked as not retriable.
+pub(crate) const RETRIES_ANYWAY: &str = "a handwritten retry, and a retry policy of Go or of a Functions app for in-process .NET, Node or Python 1.x,";
 
 /// Maximum size of the message with which an operator fails a step, in bytes.
 const ERROR_BYTES: usize = 4096;
@@ -321,9 +322,9 @@ impl HubView {
         } else if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let options = RepairOptions { repeat_failed: true, ..Default::default() };
             preview = self.preview(id, None, &options).await?;
-            preview
-                .steps
-                .retain(|it| (it.instance_id.as_str(), it.step, it.count) != (id, number, 1));
+            let mut steps = std::mem::take(&mut preview.steps);
+            steps.retain(|it| (it.instance_id.as_str(), it.step, it.count) != (id, number, 1));
+            preview.set_steps(steps);
             preview.warnings.insert(
                 0,
                 "the instance has failed, so the action rewinds it, and its later steps run"
@@ -360,13 +361,13 @@ impl Api {
         };
         if run.status == InstanceStatus::Failed && unawaited.is_none() && event.is_none() {
             let request = RepairRequest {
-                options: command::RepairOptions { repeats_failed: true, ..Default::default() },
-                token: Some(format!("{}-{}", run.event_count, run.execution_id)),
+                options: RepairOptions { repeat_failed: true, ..Default::default() },
+                revision: Some(format!("{}-{}", run.event_count, run.execution_id)),
                 completes: Some(StepResult { step: number, result }),
                 ..Default::default()
             };
             response.notes.push("the instance had failed, so it was rewound; its other failed and unfinished steps run again".to_owned());
-            response.notes.extend(self.repair(hub.id, id.to_owned(), request).await?);
+            response.notes.extend(self.repair(hub.id, id, request).await?);
             return Ok(response);
         }
         let failure = (action == StepAction::Fail).then(|| wire::TaskFailureDetails {
@@ -387,6 +388,8 @@ impl Api {
             unawaited,
             event_hash: event.map_or(0, |it| it.hash),
         };
-        self.propose_step_control(command).await.map(|()| response)
+        self.change(hub.id, id, Command::ControlStep(command), "step changed by an operator")
+            .await?;
+        Ok(response)
     }
 }

@@ -7,21 +7,23 @@
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
 //! - [`read`]: get, wait;
-//! - [`family`]: the repair of a whole family;
-//! - [`repair`]: steps, executions, rewind, reset, step;
+//! - [`repair`], [`rewind`], [`preview`]: repair, rewind and reset, and their one preview;
+//! - [`steps`]: steps, executions, step;
 //! - [`history`]: the events of an instance.
 //!
 //! The SDKs read payloads as JSON, so a text needs quotation marks: `--input '"Ann"'`, not `--input Ann`. The command
 //! refuses a payload that is not JSON. A worker can also use another format, so `--input-file` takes any text with `--raw`.
 
 mod change;
-mod family;
 mod history;
 mod list;
+mod preview;
 mod purge;
 mod raise;
 mod read;
 mod repair;
+mod rewind;
+mod steps;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,9 +44,9 @@ use crate::api::actions::{
 };
 use crate::input::words::key_and_value;
 
-pub(super) use family::report_text;
+pub(super) use preview::preview_text;
 pub(super) use read::Reconnect;
-pub(super) use repair::{Repairs, step_lines};
+pub(super) use steps::Steps;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InstanceCommand {
@@ -118,15 +120,15 @@ pub(super) enum InstanceCommand {
     /// A failed instance continues from its failed step. If its compensation is unfinished, its handler runs again. With --start-over, an
     /// instance that was undone runs again from its beginning. Completed children stay untouched. The command waits for the
     /// handlers. After an interruption, the same command continues.
-    Repair(family::RepairArgs),
+    Repair(repair::RepairArgs),
     /// Rewind a failed instance, so that its failed activities and child orchestrations run again.
     ///
     /// The server refuses if new steps, such as a refund, have followed the failure, or if a compensation handler (--undoes) has begun a step.
-    Rewind(repair::RewindArgs),
+    Rewind(rewind::RewindArgs),
     /// Continue an instance from just before a step.
     ///
     /// The command first shows which steps run again. Events that were raised after the step arrive again.
-    Reset(repair::ResetArgs),
+    Reset(rewind::ResetArgs),
     /// Say that a person has settled what a failed or terminated handler has left undone.
     ///
     /// Until a compensation handler (--undoes) has completed or is waived, its instance cannot be restarted or reset. After the waiver, no
@@ -139,7 +141,7 @@ pub(super) enum InstanceCommand {
     ///
     /// For an activity that waits for its retry, complete and fail apply to the next attempt. For the failed
     /// activity of a failed instance, complete also rewinds the instance.
-    Step(repair::StepArgs),
+    Step(steps::StepArgs),
     /// Delete ended instances and print their number.
     Purge(PurgeArgs),
 }
@@ -319,10 +321,10 @@ impl ChangesData for InstanceCommand {
             Get { .. } | List(_) | Wait { .. } | History(_) | Steps { .. } | Executions { .. } => {
                 false
             }
-            Repair(family::RepairArgs { dry_run, .. })
-            | Rewind(repair::RewindArgs { dry_run, .. })
-            | Step(repair::StepArgs { dry_run, .. })
-            | Reset(repair::ResetArgs { dry_run, .. }) => !dry_run,
+            Repair(repair::RepairArgs { dry_run, .. })
+            | Rewind(rewind::RewindArgs { dry_run, .. })
+            | Step(steps::StepArgs { dry_run, .. })
+            | Reset(rewind::ResetArgs { dry_run, .. }) => !dry_run,
             _ => true,
         }
     }
@@ -381,7 +383,7 @@ async fn execute(
         id,
         is_idempotent,
     };
-    let repairs = Repairs::new(connection.clone(), output);
+    let steps = Steps::new(connection.clone(), output);
     match command {
         InstanceCommand::Start(start) => change::start(connection, server, start).await,
         InstanceCommand::Get { id, no_payloads, watch: Watch { watch: false, .. } } => {
@@ -410,12 +412,12 @@ async fn execute(
         InstanceCommand::Resume(args) => target(args.id).resume(args.options).await,
         InstanceCommand::Restart(args) => target(args.id).restart(args.options).await,
         InstanceCommand::Waive { id } => target(id).waive().await,
-        InstanceCommand::Steps { id, execution } => repairs.steps(&id, execution).await,
-        InstanceCommand::Executions { id } => repairs.executions(id).await,
-        InstanceCommand::Repair(args) => family::run(connection, server, args).await,
-        InstanceCommand::Reset(args) => repairs.reset(args).await,
-        InstanceCommand::Step(args) => repairs.control_step(args).await,
-        InstanceCommand::Rewind(args) => repairs.rewind(rpc.clone(), args).await,
+        InstanceCommand::Steps { id, execution } => steps.steps(&id, execution).await,
+        InstanceCommand::Executions { id } => steps.executions(id).await,
+        InstanceCommand::Repair(args) => repair::run(connection, server, args).await,
+        InstanceCommand::Reset(args) => rewind::reset(connection, output, args).await,
+        InstanceCommand::Step(args) => steps.control_step(args).await,
+        InstanceCommand::Rewind(args) => rewind::rewind(connection, output, args).await,
         InstanceCommand::Purge(purge) => purge::run(connection, server, task_hub, purge).await,
     }
 }

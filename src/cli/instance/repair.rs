@@ -1,377 +1,188 @@
-//! Commands that show the steps of an instance, and that repair it. They print the JSON of the REST API.
+//! `durahub instance repair`: shows the plan for a family, and makes passes until no handler has to finish first.
 
-use clap::{Args, ValueEnum};
-use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use durahub_proto::own::repair_service_client::RepairServiceClient;
 use durahub_proto::{ErrorReason, own};
-use serde::Deserialize;
 use serde_json::json;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
-use super::ActionArgs;
-use crate::api::actions::{ResetOptions, RewindOptions};
-use crate::api::model::{
-    AffectedSteps, EffectLine, ExecutionInfo, Items, RepairPreview, Step, StepKind, StepState,
-    effect_lines,
-};
-use crate::cli::connect::{Connection, Output, Rpc};
+use super::preview::{preview_text, print};
+use super::{ActionArgs, Reconnect, Timeout};
+use crate::api::actions::FamilyOptions;
+use crate::api::model::{RepairGroup, RepairPreview, Treatment};
+use crate::cli::connect::{Connection, Output, ServerArgs};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::json::{self, cell, parse};
-use crate::cli::values::parse_json;
+use crate::cli::json::parse;
 use crate::cli::{confirm, output};
+use crate::telemetry::logs;
 
-const NO_STEP: &str = "No step runs again.\n";
+/// Each pass that repairs a child writes its parent's history anew. So the pause between two passes doubles.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+
+const NOTHING: &str = "Nothing is left to repair.";
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct RewindArgs {
+pub(in crate::cli) struct RepairArgs {
     #[command(flatten)]
-    pub(super) action: ActionArgs<RewindOptions>,
+    pub(super) action: ActionArgs<FamilyOptions>,
     /// Only show what would happen.
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// At a terminal, do not ask, even if a handler has run.
+    /// At a terminal, do not ask, even if a side effect runs again.
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
-}
-
-#[derive(Args, Debug)]
-pub(in crate::cli) struct ResetArgs {
+    /// Make one pass, and do not wait for handlers.
+    #[arg(long, conflicts_with_all = ["dry_run", "timeout"])]
+    no_wait: bool,
     #[command(flatten)]
-    action: ActionArgs<ResetOptions>,
-    /// Only show what would happen.
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Do not ask. Without a terminal, the command needs this option.
-    #[arg(long, conflicts_with = "dry_run")]
-    yes: bool,
+    wait: Timeout,
 }
 
-#[derive(Args, Debug)]
-pub(in crate::cli) struct StepArgs {
-    /// Id of the instance.
-    id: String,
-    /// Number of the step, or its name if no other open step or queued event has this name.
-    step: String,
-    /// The change.
-    #[arg(value_enum)]
-    action: StepAction,
-    /// For complete: the result as JSON.
-    #[arg(long, value_name = "JSON", value_parser = parse_json)]
-    result: Option<String>,
-    /// For fail: the error message.
-    #[arg(long, value_name = "TEXT")]
-    error: Option<String>,
-    /// For fail: the retry policy of the activity does not try again. Go and some Functions apps ignore this.
-    #[arg(long)]
-    no_retry: bool,
-    /// Only show what would happen.
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// At a terminal, do not ask.
-    #[arg(long, conflicts_with = "dry_run")]
-    yes: bool,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum StepAction {
-    /// Send the activity again now. Only the new result counts.
-    Resend,
-    /// Give the activity its result.
-    Complete,
-    /// Fail the activity.
-    Fail,
-    /// Fire the timer now.
-    Fire,
-    /// Delete an external event that is still queued, or one in the history whose wrong data holds or has failed the instance.
-    Drop,
-}
-
-/// The field that shows whether a server knows the options of repairs. An older one would ignore them.
-#[derive(Deserialize)]
-struct NewerPreview {
-    warnings: Option<Vec<String>>,
-}
-
-fn step_row(step: &Step) -> [String; 6] {
-    let due = step.due_at.map(|time| time.to_string());
-    let attempts =
-        step.attempts.filter(|count| *count > 1).map(|count| format!("{count} attempts"));
-    let retries = step
-        .server_retries
-        .as_ref()
-        .map(|it| it.text.clone())
-        .or_else(|| step.retries_ended.clone());
-    let details = [&step.instance_id, &step.error_type, &step.worker, &due, &attempts, &retries];
-    let details = details.map(cell);
-    let marks = step.interventions.iter().map(|it| format!("{} by an operator", it.action.name()));
-    let details: Vec<_> = details.into_iter().filter(|it| !it.is_empty()).chain(marks).collect();
-    let has_result = !matches!(step.kind, StepKind::Timer | StepKind::Lock);
-    [
-        step.number.to_string(),
-        json::name(step.kind),
-        output::escape_controls(&step.name),
-        match step.state {
-            _ if step.is_dropped => "dropped".to_owned(),
-            _ if step.is_unawaited => "open, not awaited".to_owned(),
-            StepState::TooLate => "too late".to_owned(),
-            StepState::Unneeded if has_result => "result unused".to_owned(),
-            // The server cannot see whether the orchestrator has read the event.
-            StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),
-            state => json::name(state),
-        },
-        json::time(step.scheduled_at),
-        details.join(", "),
-    ]
-}
-
-/// One line for each kind of effect. A repeated side effect comes first, and has a mark.
-pub(in crate::cli) fn step_lines(steps: &[AffectedSteps]) -> String {
-    let line = |it: EffectLine| {
-        let mark = if it.is_repeat { "REPEATS: " } else { "" };
-        format!("{mark}{}\n", output::escape_controls(&it.text))
+pub(super) async fn run(
+    connection: Connection,
+    server: &ServerArgs,
+    args: RepairArgs,
+) -> anyhow::Result<()> {
+    let RepairArgs { action: ActionArgs { id, mut options }, dry_run, yes, no_wait, wait } = args;
+    let mut client = RepairServiceClient::new(connection);
+    let request = |options: &FamilyOptions| own::RepairInstanceRequest {
+        instance_id: id.clone(),
+        json: json!(options).to_string(),
     };
-    effect_lines(steps).into_iter().map(line).collect()
+    let preview: RepairPreview = parse(client.plan_repair(request(&options)).await)?;
+    let is_idle = preview.changes == 0 && !preview.is_waiting;
+    if dry_run {
+        return print(&preview, server.output, NOTHING);
+    }
+    if is_idle {
+        if !preview.groups.is_empty() || server.output == Output::Json {
+            print(&preview, server.output, NOTHING)?;
+        }
+        return Ok(explain_idle(&preview, server.idempotent)?);
+    }
+    logs::print_error(&format!("The plan:\n{}", preview_text(&preview)));
+    if !yes && !preview.repeats.is_empty() && confirm::has_terminal() {
+        confirm::ask(&format!("Repair {}?", output::escape_controls(&id)), "repair")?;
+    }
+    options.attempt = Some(preview.attempt.clone());
+    let time_limit = if no_wait { Some(Duration::ZERO) } else { wait.timeout };
+    let (mut result, is_complete) = make_passes(client, request(&options), time_limit).await?;
+    add_start_overs(&mut result, &preview);
+    if server.output == Output::Table {
+        result.warnings.retain(|it| !preview.warnings.contains(it));
+    }
+    output::progress("The result:");
+    print(&result, server.output, NOTHING)?;
+    if result.is_waiting && !no_wait {
+        let text = "the handlers have not finished within --timeout; the same command continues";
+        return Err(Failure::new(Reason::TimedOut, text).into());
+    }
+    if is_complete && result.changes == 0 && !result.is_waiting && !result.groups.is_empty() {
+        return Ok(explain_idle(&result, server.idempotent)?);
+    }
+    Ok(())
 }
 
-/// A client for the steps and the repairs of instances.
-#[derive(Clone)]
-pub(in crate::cli) struct Repairs {
-    client: InstanceServiceClient<Connection>,
-    control: InstanceControlServiceClient<Connection>,
-    output: Output,
-}
-
-impl Repairs {
-    pub(in crate::cli) fn new(connection: Connection, output: Output) -> Repairs {
-        Repairs {
-            control: InstanceControlServiceClient::new(connection.clone()),
-            client: InstanceServiceClient::new(connection),
-            output,
-        }
-    }
-
-    pub(in crate::cli) async fn read_steps(
-        &mut self,
-        id: &str,
-        execution: &str,
-    ) -> anyhow::Result<Vec<Step>> {
-        let mut steps = Vec::new();
-        loop {
-            let (instance_id, execution_id) = (id.to_owned(), execution.to_owned());
-            let request =
-                own::ListStepsRequest { instance_id, execution_id, from: steps.len() as u32 };
-            let page: Items<Step> = parse(self.client.list_steps(request).await)?;
-            steps.extend(page.items);
-            if page.next.is_none() {
-                return Ok(steps);
+/// Returns what all passes have done and what the last one has left, and whether the answers of all passes have arrived.
+async fn make_passes(
+    mut client: RepairServiceClient<Connection>,
+    request: own::RepairInstanceRequest,
+    time_limit: Option<Duration>,
+) -> anyhow::Result<(RepairPreview, bool)> {
+    let (began, mut pause, mut reconnect) = (Instant::now(), FIRST_PAUSE, Reconnect::default());
+    let (mut done, mut shown) = (Vec::<RepairGroup>::new(), String::new());
+    let mut is_complete = true;
+    loop {
+        let time_left =
+            || time_limit.map_or(Duration::MAX, |it| it.saturating_sub(began.elapsed()));
+        let mut pass: RepairPreview = match client.repair_instance(request.clone()).await {
+            Err(status) if !time_left().is_zero() => {
+                reconnect.wait_after(as_interruption(status)).await?;
+                is_complete = false;
+                continue;
             }
-        }
-    }
-
-    pub(super) async fn steps(mut self, id: &str, execution: Option<String>) -> anyhow::Result<()> {
-        let steps = self.read_steps(id, &execution.unwrap_or_default()).await?;
-        if self.output == Output::Json {
-            return json::print(&Items::from(steps));
-        }
-        output::print(&output::list(
-            ["STEP", "KIND", "NAME", "STATE", "BEGAN", "DETAILS"],
-            &steps,
-            step_row,
-        ))
-    }
-
-    pub(in crate::cli) async fn read_executions(
-        &mut self,
-        id: &str,
-    ) -> anyhow::Result<Items<ExecutionInfo>> {
-        let request = own::ListExecutionsRequest { instance_id: id.to_owned() };
-        parse(self.client.list_executions(request).await)
-    }
-
-    pub(super) async fn executions(mut self, id: String) -> anyhow::Result<()> {
-        let list = self.read_executions(&id).await?;
-        if self.output == Output::Json {
-            return json::print(&list);
-        }
-        output::print(&output::list(["EXECUTION", "STATUS", "UNTIL"], &list.items, |it| {
-            [
-                output::escape_controls(&it.execution_id),
-                it.status_word().to_owned(),
-                json::time(it.ended_at),
-            ]
-        }))
-    }
-
-    /// Reads what a reset to the step `to` would do, or without `to` a rewind.
-    async fn read_preview(
-        &mut self,
-        id: &str,
-        to: Option<String>,
-        options: &own::RepairOptions,
-    ) -> anyhow::Result<RepairPreview> {
-        let request = own::PreviewRepairRequest {
-            instance_id: id.to_owned(),
-            to,
-            options: Some(options.clone()),
-        };
-        let preview = json::text_of(self.client.preview_repair(request).await)?;
-        if json::decode::<NewerPreview>(&preview)?.warnings.is_none()
-            && *options != own::RepairOptions::default()
-        {
-            let text = "this server is too old for --repeat-failed, --shift-timers and --drop-event; upgrade the server";
-            return Err(Failure::new(Reason::Refused, text)
-                .because(ErrorReason::NotSupported)
-                .into());
-        }
-        json::decode(&preview)
-    }
-
-    /// Prints a preview. Fails if the server would refuse the repair.
-    fn print_preview(&self, preview: &RepairPreview, without_steps: &str) -> anyhow::Result<()> {
-        let refusal = cell(&preview.refusal);
-        match self.output {
-            Output::Json => json::print(preview)?,
-            Output::Table if !refusal.is_empty() => {}
-            Output::Table if preview.steps.is_empty() => output::print(without_steps)?,
-            Output::Table => output::print(&step_lines(&preview.steps))?,
-        }
-        if self.output == Output::Table {
-            for warning in &preview.warnings {
-                output::print(&format!("Warning: {}.\n", output::escape_controls(warning)))?;
-            }
-        }
-        if refusal.is_empty() {
-            Ok(())
-        } else {
-            Err(Failure::new(Reason::Refused, refusal).because(ErrorReason::RepairRefused).into())
-        }
-    }
-
-    pub(super) async fn rewind(mut self, mut rpc: Rpc, args: RewindArgs) -> anyhow::Result<()> {
-        let RewindArgs { action: ActionArgs { id, options }, dry_run, yes } = args;
-        let preview = self.read_preview(&id, None, &options.repair_options()).await;
-        if dry_run {
-            return self.print_preview(&preview?, NO_STEP);
-        }
-        // A plain rewind also works with a server that has no preview.
-        let mut preview = if options.repeat_failed || options.shift_timers {
-            preview?
-        } else {
-            preview.unwrap_or_default()
-        };
-        if !yes
-            && preview.refusal.is_none()
-            && !preview.handlers.is_empty()
-            && confirm::has_terminal()
-        {
-            preview.warnings.drain(..).for_each(|warning| output::note(&warning));
-            confirm::ask("A handler has run, and may have undone steps. Rewind anyway?", "rewind")?;
-        }
-        rpc.rewind_instance(options.into_wire(id.clone())).await.map_err(Failure::from)?;
-        preview.warnings.iter().for_each(|warning| output::note(warning));
-        match self.output {
-            Output::Table => output::print(&format!(
-                "{}{}: rewound\n",
-                step_lines(&preview.steps),
-                output::escape_controls(&id)
-            )),
-            Output::Json => output::print_json(&json!({ "instanceId": id })),
-        }
-    }
-
-    pub(super) async fn reset(mut self, args: ResetArgs) -> anyhow::Result<()> {
-        let ActionArgs { id: instance_id, options } = args.action;
-        let step = Some(options.to.clone());
-        let preview = self.read_preview(&instance_id, step, &options.repair_options()).await?;
-        self.print_preview(&preview, NO_STEP)?;
-        if args.dry_run {
-            return Ok(());
-        }
-        let id = output::escape_controls(&instance_id);
-        let to = preview
-            .step
-            .filter(|_| !options.to_end)
-            .map(|step| step.to_string())
-            .unwrap_or_default();
-        let (question, result) = match options.to_end {
-            true => (
-                format!("Take the termination of {id} back?"),
-                "its termination is taken back".to_owned(),
-            ),
-            false => (format!("Reset {id} to step {to}?"), format!("continues before step {to}")),
-        };
-        if !args.yes {
-            confirm::ask(&question, "reset")?;
-        }
-        let options = ResetOptions { to, revision: Some(preview.revision), ..options };
-        self.client.reset_instance(options.into_wire(instance_id)).await.map_err(Failure::from)?;
-        match self.output {
-            Output::Table => output::print(&format!("{id}: {result}\n")),
-            Output::Json => Ok(()),
-        }
-    }
-
-    /// Shows the preview on standard error, and asks. Then the request names the shown step by its number.
-    async fn confirm_step(&mut self, request: &mut own::ControlStepRequest) -> anyhow::Result<()> {
-        let preview: RepairPreview = match self.control.preview_step(request.clone()).await {
-            // An older server has no preview.
-            Err(status) if status.code() == tonic::Code::Unimplemented => Default::default(),
             answer => parse(answer)?,
         };
-        if let Some(refusal) = preview.refusal {
-            return Err(Failure::new(Reason::Refused, refusal)
-                .because(ErrorReason::RepairRefused)
-                .into());
+        let summary = pass.summary();
+        for group in pass.groups.extract_if(.., |it| it.treatment.is_change()) {
+            add(&mut done, group);
         }
-        step_lines(&preview.steps).lines().for_each(output::progress);
-        preview.warnings.iter().for_each(|warning| output::note(warning));
-        if let Some(number) = preview.step {
-            request.step = number.to_string();
+        if !pass.is_waiting || time_left().is_zero() {
+            let changes = done.iter().map(|it| it.count).sum();
+            let groups = [done, pass.groups].concat();
+            return Ok((
+                RepairPreview { groups, changes, repeats: Vec::new(), steps: Vec::new(), ..pass },
+                is_complete,
+            ));
         }
-        request.revision = (request.action == "drop").then_some(preview.revision);
-        let question = format!(
-            "Apply {} to step {} of {}?",
-            request.action, request.step, request.instance_id
-        );
-        confirm::ask(&output::escape_controls(&question), "action")
+        if summary != shown {
+            output::progress(&summary);
+            shown = summary;
+        }
+        tokio::time::sleep(pause.min(time_left())).await;
+        pause = PAUSE_MAX.min(pause * 2);
     }
+}
 
-    pub(super) async fn control_step(mut self, args: StepArgs) -> anyhow::Result<()> {
-        let StepArgs { id, step, action, result, error, no_retry, dry_run, yes } = args;
-        let (action, done) = match action {
-            StepAction::Resend => ("resend", "was sent again"),
-            StepAction::Complete => ("complete", "was completed"),
-            StepAction::Fail => ("fail", "has failed"),
-            StepAction::Fire => ("fire", "has fired"),
-            StepAction::Drop => ("drop", "was dropped"),
-        };
-        let mut request = own::ControlStepRequest {
-            instance_id: id.clone(),
-            step,
-            action: action.to_owned(),
-            result,
-            error,
-            no_retry,
-            revision: None,
-        };
-        if dry_run {
-            let preview = parse(self.control.preview_step(request).await)?;
-            return self.print_preview(&preview, "No other step runs again.\n");
-        }
-        if !yes && confirm::has_terminal() {
-            self.confirm_step(&mut request).await?;
-        }
-        let own::ControlStepResponse { step, notes, is_next_attempt } =
-            self.client.control_step(request).await.map_err(Failure::from)?.into_inner();
-        notes.iter().for_each(|note| output::note(note));
-        match self.output {
-            Output::Table if is_next_attempt => output::print(&format!(
-                "{}: the next attempt of step {step} will {action}\n",
-                output::escape_controls(&id)
-            )),
-            Output::Table => {
-                output::print(&format!("{}: step {step} {done}\n", output::escape_controls(&id)))
-            }
-            Output::Json => output::print_json(&json!({ "instanceId": id, "step": step })),
-        }
+/// The passes of one attempt try each instance once, so even a pass with an unknown outcome can be repeated.
+fn as_interruption(status: Status) -> Status {
+    match status.code() {
+        Code::Unknown | Code::DeadlineExceeded => Status::unavailable(status.message()),
+        _ => status,
     }
+}
+
+/// A parent goes on in several passes, but counts once.
+fn add(done: &mut Vec<RepairGroup>, mut group: RepairGroup) {
+    let place = done.partition_point(|it| it.treatment < group.treatment);
+    if done.get(place).is_some_and(|it| it.treatment == group.treatment) {
+        let known = done.remove(place);
+        let repeated =
+            group.instance_ids.extract_if(.., |id| known.instance_ids.contains(id)).count();
+        group.count += known.count - repeated as u32;
+        group.instance_ids.splice(..0, known.instance_ids);
+    }
+    group.text = group.treatment.text(group.count).to_owned();
+    done.insert(place, group);
+}
+
+/// A waiting parent starts its children over by itself, so no pass reports them. The last pass lists each one that has not done so.
+fn add_start_overs(result: &mut RepairPreview, plan: &RepairPreview) {
+    let planned =
+        plan.groups.iter().find(|it| it.treatment == Treatment::StartsOverAfterCompensation);
+    let Some(mut group) = planned.filter(|_| !result.is_waiting).cloned() else { return };
+    let listed = result.groups.iter().filter(|it| it.treatment != Treatment::HandlerRunsAgain);
+    let listed = BTreeSet::from_iter(listed.flat_map(|it| &it.instance_ids));
+    group.instance_ids.retain(|id| !listed.contains(id));
+    (group.treatment, group.count) = (Treatment::StartsOver, group.instance_ids.len() as u32);
+    if group.count > 0 {
+        result.changes += group.count;
+        add(&mut result.groups, group);
+    }
+}
+
+fn explain_idle(preview: &RepairPreview, is_idempotent: bool) -> Result<(), Failure> {
+    if preview.groups.is_empty() {
+        let wait =
+            preview.waits_for.as_ref().map(|it| format!(". {}", output::escape_controls(it)));
+        let text = format!(
+            "nothing has changed: neither the instance nor a child that it awaits needs a repair{}",
+            wait.unwrap_or_default()
+        );
+        return Failure::new(Reason::Unchanged, text).unless(is_idempotent);
+    }
+    let advice = if preview.has(Treatment::IsUndone) {
+        "; add --start-over"
+    } else if preview.has(Treatment::Stays) {
+        "; if one was terminated by mistake, use `durahub instance reset --to-end` with its id"
+    } else {
+        ""
+    };
+    let text = format!("nothing has changed: {}{advice}", preview.summary());
+    Err(Failure::new(Reason::Refused, text).because(ErrorReason::RepairRefused))
 }

@@ -11,9 +11,7 @@ use crate::api::actions::{ActionRequest, FamilyOptions, ResetOptions};
 use crate::api::changes::{
     ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler,
 };
-use crate::api::model::{
-    ExecutionInfo, Items, RepairOptions, RepairPreview, RepairReport, StepRequest,
-};
+use crate::api::model::{ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -31,8 +29,8 @@ pub(super) fn routes() -> Routes {
 /// The request changes nothing.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/repair", tag = "Orchestrations",
     params(("startOver", Query), ("repeatFailed", Query), ("shiftTimers", Query)),
-    responses((status = 200, body = RepairReport)))]
-async fn plan_repair(request: ApiRequest) -> Answer<RepairReport> {
+    responses((status = 200, body = RepairPreview)))]
+async fn plan_repair(request: ApiRequest) -> Answer<RepairPreview> {
     let options = FamilyOptions {
         start_over: request.switch("startOver")?,
         repeat_failed: request.switch("repeatFailed")?,
@@ -47,8 +45,8 @@ async fn plan_repair(request: ApiRequest) -> Answer<RepairReport> {
 ///
 /// The request makes one pass. While the answer has `isWaiting`, handlers must finish first, so repeat the request with its `attempt`.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/repair", tag = "Orchestrations",
-    request_body = FamilyOptions, responses((status = 200, body = RepairReport)))]
-async fn repair_orchestration(request: ApiRequest) -> Answer<RepairReport> {
+    request_body = FamilyOptions, responses((status = 200, body = RepairPreview)))]
+async fn repair_orchestration(request: ApiRequest) -> Answer<RepairPreview> {
     Ok(Json(request.apply(RepairInstance { id: request.id(), options: request.json()? }).await?))
 }
 

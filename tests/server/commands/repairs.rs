@@ -38,6 +38,52 @@ pub(super) async fn page(server: &TestServer, path: &str) -> String {
     page
 }
 
+#[tokio::test]
+async fn all_four_ways_show_a_repeated_step_alike() {
+    let server = TestServer::start().await;
+    let (client, mut worker) = server.client_and_worker().await;
+    client.start("order", "Order", "").await;
+    answer(&mut worker, "order", vec![schedule_task(1, "{later}", "")]).await;
+    let step = worker.next_activity().await;
+    worker.fail_activity(&step, failure("DurahubTimeout", "too late")).await;
+    answer(&mut worker, "order", vec![fail(2, failure("TaskFailedError", "too late"))]).await;
+    client.start("paid", "Order", "").await;
+    answer(&mut worker, "paid", vec![schedule_task(1, "pay", "")]).await;
+    let pay = worker.next_activity().await;
+    worker.complete_activity(&pay, "1").await;
+    answer(
+        &mut worker,
+        "paid",
+        vec![schedule_task(2, "{later}", ""), fail(3, failure("Bug", "bug"))],
+    )
+    .await;
+
+    let sent_again = "{later} (step 1) has no result, and is sent again, although it may have run";
+    let pays_again = "pay (step 0) has completed, and runs again if the orchestrator reaches it";
+    for (command, form, sentence) in [
+        (
+            "repair order",
+            "repair?id=order",
+            "{later} (step 0) of order has failed, and runs again, although",
+        ),
+        ("rewind paid", "rewind?id=paid", sent_again),
+        ("reset paid --to pay", "reset?id=paid&to=pay", pays_again),
+        ("", "restart?id=paid", "pay (step 0)"),
+    ] {
+        let page = page(&server, form).await;
+        let mut harms = page.split("<p class=\"harm\">").skip(1);
+        assert!(harms.any(|it| it.split("</p>").next().unwrap().contains(sentence)), "{page}");
+        if command.is_empty() {
+            continue;
+        }
+        let text = line(&server, &format!("instance {command} --dry-run")).await.code(0).out;
+        assert!(text.starts_with(&format!("REPEATS: {sentence}")), "{text}");
+        let json =
+            line(&server, &format!("instance {command} --dry-run --output json")).await.json();
+        assert!(json["repeats"][0].as_str().unwrap().starts_with(sentence), "{json}");
+    }
+}
+
 /// R4.75, R4.77, R4.85
 #[tokio::test]
 async fn refused_rewind_names_its_steps_and_the_old_execution_stays_readable() {

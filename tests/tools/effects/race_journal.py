@@ -114,9 +114,12 @@ class Cancellation(Entry):
 
 @dataclass(eq=False)
 class Waiver(Entry):
+    """`at` is from before the request, because a parent can go on before the answer arrives."""
+
     handler: str
     keys: list
     is_refunded_by_hand: bool
+    acknowledged: float = field(default_factory=time.time, repr=False)
 
 
 @dataclass(eq=False)

@@ -90,9 +90,9 @@ class Operator:
         return payments_in(json.loads(self.hub.call("GET", handler)["input"]))
 
     def waive(self, handler, is_refunded_by_hand):
-        payments = self.payments_of(handler)
+        payments, began = self.payments_of(handler), time.time()
         self.hub.call("POST", handler, "/waive")
-        self.journal.add(Waiver(handler, payments, is_refunded_by_hand))
+        self.journal.add(Waiver(handler, payments, is_refunded_by_hand, at=began))
 
     def purge_failed(self, is_recursive):
         self.journal.add(Intervention("purge"))

@@ -183,8 +183,8 @@ class Oracle:
                 is_exempt = is_requested and self.program.handler == exemptions.HANDLER_THAT_REPEATS_REFUNDS
                 yield Harm("refunded twice", str(answer.attempt), is_exempt)
         for waiver in self.journal.all(Waiver):
-            for attempt in self.journal.all(Attempt, waiver.at):
-                if attempt.request.undoes in waiver.keys and self.has_begun_after(attempt, waiver.at):
+            for attempt in self.journal.all(Attempt, waiver.acknowledged):
+                if attempt.request.undoes in waiver.keys and self.has_begun_after(attempt, waiver.acknowledged):
                     yield Harm("a refund follows its waiver", str(attempt))
 
     def has_begun_after(self, attempt, moment):

@@ -1,7 +1,5 @@
 //! The repair of a family without [`RepairOptions::has_repair_turn`]. A parent takes back the failures of the children that a plan
-//! names, and keeps all others. During an upgrade, the diagnosis follows these rules too.
-
-use std::collections::BTreeSet;
+//! names, and keeps all others.
 
 use crate::command::RepairOptions;
 use crate::repair::{
@@ -94,14 +92,6 @@ fn last_reaction(history: &History) -> usize {
         kind => kind.is_request().then(|| step.unlock.unwrap_or(step.first)),
     };
     history.steps.iter().filter_map(reaction).max().unwrap_or(0)
-}
-
-/// Returns the failed steps that a running parent can take back.
-pub(crate) fn unhandled_failures(history: &History) -> BTreeSet<usize> {
-    let last_reaction = Some(last_reaction(history));
-    let steps = history.steps.iter().enumerate();
-    let failed = steps.filter(|(_, it)| !it.is_retried && history.failure(it).is_some());
-    failed.filter(|(_, it)| it.last > last_reaction).map(|(number, _)| number).collect()
 }
 
 /// While the compensation of a child is unfinished, the retries of its parent are refused, and the child keeps the reference of its

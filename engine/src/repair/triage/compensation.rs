@@ -1,7 +1,7 @@
 //! Says how far the members of a family are undone, and whether one of them could start over.
 
 use super::{ChildState, Family, FamilyRequest, Member, Problem};
-use crate::state::{InstanceRecord, Phase};
+use crate::state::{InstanceRecord, Phase, SkipReason};
 
 /// The clocks of two nodes may differ by this time, in nanoseconds.
 const CLOCK_DIFFERENCE: i64 = 60_000_000_000;
@@ -104,7 +104,7 @@ impl Family {
             return Err(Problem::CompletedChild);
         }
         if member.found.runs_once {
-            return Err(Problem::RunsOnce);
+            return Err(Problem::Refused(SkipReason::RunsOnce));
         }
         let mut readiness = Readiness::Now;
         for (known, child) in member.found.children.iter().zip(&member.children) {
@@ -117,14 +117,14 @@ impl Family {
             match (record.phase(), self.compensation_of(child, record)) {
                 (Phase::Completed, _) => return Err(Problem::CompletedChild),
                 _ if record.is_stopped_on_purpose() => return Err(Problem::UnsafeChild),
-                (Phase::Active, _) => return Err(Problem::RunningChild),
+                (Phase::Active, _) => return Err(Problem::Refused(SkipReason::RunningChild)),
                 (_, CompensationState::Unclear(problem)) if problem != Problem::OtherHandler => {
                     return Err(Problem::UnsafeChild);
                 }
                 (_, CompensationState::Due(_)) if self.is_repaired(record) => {
                     return Err(Problem::UnsafeChild);
                 }
-                (Phase::Cancelling, _) => return Err(Problem::RunningChild),
+                (Phase::Cancelling, _) => return Err(Problem::Refused(SkipReason::RunningChild)),
                 (Phase::Stopping, _)
                 | (_, CompensationState::Running | CompensationState::Due(_)) => {
                     readiness = Readiness::AfterHandlers

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
-use crate::decide::legacy::take_back;
+
 use crate::read::{self, ListFilter};
+use crate::repair::check::receivers_of_messages;
 use crate::repair::failures::{is_step_error, names_failed_step, quotes_a_step};
 use crate::repair::last_steps::LastSteps;
-use crate::repair::preview::{group, merge, receivers_of_messages};
-use crate::repair::{GetRepair, History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind};
+use crate::repair::preview::{group, groups, merge};
+use crate::repair::renewal::overdue_timers;
+use crate::repair::{History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind, TimerShift};
 use crate::rerun::{Gate, Rerun};
 use crate::state::message::{ChildRef, ParentRef};
 use crate::state::{
@@ -34,9 +36,6 @@ pub struct GetDiagnosis {
     /// The filter of a job.
     #[prost(message, optional, tag = "5")]
     pub filter: Option<ListFilter>,
-    /// Only version 0.1.2 sets this field: a second reference with which the child counts.
-    #[prost(message, optional, tag = "6")]
-    pub earlier_link: Option<ChildRef>,
     /// The command set that all nodes know, and that the commands will state.
     #[prost(uint32, tag = "7")]
     pub command_set: u32,
@@ -123,9 +122,6 @@ pub struct DiagnosedChild {
     /// Whether a message to it may be on its way. Until it arrives, the child does not exist, or has another reference.
     #[prost(bool, tag = "5")]
     pub has_message: bool,
-    /// Only version 0.1.2 sets this field.
-    #[prost(message, optional, tag = "6")]
-    pub earlier_link: Option<ChildRef>,
     /// Whether the parent holds its failure until its compensation has finished. The step is still open.
     #[prost(bool, tag = "7")]
     pub is_held: bool,
@@ -159,10 +155,7 @@ pub enum ChildState {
 impl GetDiagnosis {
     pub(crate) fn answer(&self, view: &dyn View) -> Diagnosis {
         let is_meant = |record: &InstanceRecord| {
-            self.parent.as_ref().is_none_or(|parent| {
-                let mut links = self.earlier_link.into_iter().chain([parent.link]);
-                links.any(|link| record.is_child(&parent.instance, link))
-            })
+            self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
         };
         let Some(mut record) = read::head(view, &self.at).filter(is_meant) else {
             return Diagnosis::default();
@@ -184,8 +177,9 @@ impl GetDiagnosis {
         if has_stopped || !read::children(view, &self.at, record.generation()).is_empty() {
             let history = History::read(view, &self.at, &record);
             let repeats_failed = self.options.repeats_failed || rules.is_compensation(&record);
-            let options = RepairOptions { repeats_failed, ..self.options.clone() };
-            self.examine(gate, &history, &record, options, &mut found);
+            let options =
+                RepairOptions { repeats_failed, has_repair_turn: true, ..self.options.clone() };
+            self.examine(gate, &history, &record, &options, &mut found);
             let receivers = receivers_of_messages(view, &history);
             for child in found.children.iter_mut().filter(|it| it.state() == ChildState::Open) {
                 child.has_message =
@@ -205,20 +199,18 @@ impl GetDiagnosis {
         gate: Gate<'_>,
         history: &History,
         record: &InstanceRecord,
-        options: RepairOptions,
+        options: &RepairOptions,
         found: &mut Diagnosis,
     ) {
         let last = LastSteps::of(history);
         let rewrite = |is_planned| {
-            Rewrite::of_parent(gate, history, record, &options, self.now, &|_| is_planned)
+            Rewrite::of_parent(gate, history, record, options, self.now, &|_| is_planned)
                 .map(|(rewrite, _)| rewrite)
         };
         let own = rewrite(false).and_then(|own| check_use(history, &last, own));
         let rewrite = match own {
             Ok(own) => {
-                if options.has_repair_turn
-                    && let Err((reason, causes)) = rewrite(true)
-                {
+                if let Err((reason, causes)) = rewrite(true) {
                     found.refusal_with_children = Some(reason.into());
                     found.causes = groups(history, causes);
                 }
@@ -231,68 +223,48 @@ impl GetDiagnosis {
             }
         };
 
-        let may_repeat = match record.is_terminal() {
-            _ if options.has_repair_turn => last.steps.clone(),
-            true => rewrite.effects.iter().map(|(number, _)| *number).collect(),
-            false => take_back::unhandled_failures(history),
-        };
         let retried = rewrite.steps_with(StepEffect::BeginsNextAttempt);
-        let handled = last
-            .failed
-            .values()
-            .copied()
-            .filter(|it| !may_repeat.contains(it) && !retried.contains(it));
-        let handled: Vec<_> = handled.collect();
+        let is_handled = |it: &usize| !last.steps.contains(it) && !retried.contains(it);
+        let handled: Vec<_> = last.failed.values().copied().filter(is_handled).collect();
+        let own_handled = handled.iter().copied().filter(|it| history.steps[*it].child.is_none());
         found.has_handled_failure = !handled.is_empty();
-        found.handled_failures = groups(
-            history,
-            handled.iter().copied().filter(|it| history.steps[*it].child.is_none()),
-        );
+        found.handled_failures = groups(history, own_handled);
         found.later_steps = groups(history, later_steps(history, &last, &handled));
-        found.children = children(history, &may_repeat, &retried, options.has_repair_turn);
+        found.children = children(history, &last.steps, &retried);
         found.has_completed_child = history.steps.iter().any(|step| {
             step.kind == StepKind::Child && step.last.is_some() && history.failure(step).is_none()
         });
-        found.arrivals = groups(
-            history,
-            rewrite.mode.expected_turn().into_iter().flat_map(|it| it.arrivals.iter().copied()),
-        );
+        if let Some(turn) = rewrite.mode.expected_turn() {
+            found.arrivals = groups(history, turn.arrivals.iter().copied());
+        }
         if has_had_last_turn(record) {
+            let shift = TimerShift::of(gate, record, Some(options), self.now);
+            found.steps =
+                effects(history, &rewrite, overdue_timers(history, &rewrite, shift, self.now));
             found.earlier_steps = earlier_steps(history, found.is_compensation_handler);
-            found.events = events_at_start_over(history, record, &options);
-            found.steps = self.effects(gate, history, record, options, &rewrite);
+            found.events = events_at_start_over(history, record);
         }
     }
+}
 
-    fn effects(
-        &self,
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
-        options: RepairOptions,
-        rewrite: &Rewrite,
-    ) -> Vec<StepGroup> {
-        // Version 0.1.2 would misread the newer effects.
-        let knows_effects = options.has_repair_turn;
-        let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
-        let own = own.map(|&(number, effect)| match effect {
-            StepEffect::Repeats
-                if knows_effects && may_have_taken_effect(history, &history.steps[number]) =>
-            {
-                (number, StepEffect::RepeatsUnknown)
-            }
-            _ => (number, effect),
-        });
-        let query = GetRepair { options: Some(options), now: self.now, ..Default::default() };
-        let overdue = query
-            .overdue_timers(gate, history, record, rewrite)
-            .filter(|it| history.is_unanswered(&history.steps[*it]));
-        let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
-        let kept =
-            events(history).filter(|(_, step)| knows_effects && step.first >= history.stored);
-        let kept = kept.map(|(number, _)| (number, StepEffect::Arrives));
-        merge(own.chain(overdue).chain(kept).map(|it| group(history, it)))
-    }
+/// What happens to the own steps and events of an orchestration that continues.
+fn effects(
+    history: &History,
+    rewrite: &Rewrite,
+    overdue: impl Iterator<Item = usize>,
+) -> Vec<StepGroup> {
+    let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
+    let own = own.map(|&(number, effect)| match effect {
+        StepEffect::Repeats if may_have_taken_effect(history, &history.steps[number]) => {
+            (number, StepEffect::RepeatsUnknown)
+        }
+        _ => (number, effect),
+    });
+    let overdue = overdue.filter(|it| history.is_unanswered(&history.steps[*it]));
+    let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
+    let kept = events(history).filter(|(_, step)| step.first >= history.stored);
+    let kept = kept.map(|(number, _)| (number, StepEffect::Arrives));
+    merge(own.chain(overdue).chain(kept).map(|it| group(history, it)))
 }
 
 /// Whether an orchestration has stopped without completing, or is being undone.
@@ -345,13 +317,9 @@ fn earlier_steps(history: &History, is_handler: bool) -> Vec<StepGroup> {
     merge(steps.map(|(number, step)| group(history, (number, effect(step)))))
 }
 
-fn events_at_start_over(
-    history: &History,
-    record: &InstanceRecord,
-    options: &RepairOptions,
-) -> Vec<StepGroup> {
+fn events_at_start_over(history: &History, record: &InstanceRecord) -> Vec<StepGroup> {
     let first_unseen = history.stored + record.events_seen_by_handler();
-    let effect = |step: &Step| match options.has_repair_turn && step.first >= first_unseen {
+    let effect = |step: &Step| match step.first >= first_unseen {
         true => StepEffect::Arrives,
         false => StepEffect::Dropped,
     };
@@ -366,17 +334,11 @@ fn events(history: &History) -> impl Iterator<Item = (usize, &Step)> {
         .filter(|(_, step)| step.kind == StepKind::EventReceived && !history.is_dropped(step))
 }
 
-/// The effect of these groups has no meaning.
-fn groups(history: &History, steps: impl IntoIterator<Item = usize>) -> Vec<StepGroup> {
-    merge(steps.into_iter().map(|number| group(history, (number, StepEffect::RunsAgain))))
-}
-
 /// `retried` are the steps whose retry policy will make a further attempt.
 fn children(
     history: &History,
-    may_repeat: &BTreeSet<usize>,
+    last_steps: &BTreeSet<usize>,
     retried: &BTreeSet<usize>,
-    has_repair_turn: bool,
 ) -> Vec<DiagnosedChild> {
     let steps = history.steps.iter().enumerate();
     let children: Vec<_> =
@@ -391,7 +353,7 @@ fn children(
                 ChildState::Retried
             }
             Some(_) if history.is_refused_start(step) => ChildState::Refused,
-            Some(_) if may_repeat.contains(&number) => ChildState::Failed,
+            Some(_) if last_steps.contains(&number) => ChildState::Failed,
             Some(_) => ChildState::Handled,
         };
         Some(DiagnosedChild {
@@ -401,11 +363,9 @@ fn children(
             state: state.into(),
             is_held: child.held_failure.is_some(),
             awaits_start_over: child.start_over.is_some(),
-            is_earlier: state == ChildState::Open
-                && has_repair_turn
-                && !may_repeat.contains(&number),
+            is_earlier: state == ChildState::Open && !last_steps.contains(&number),
             may_be_retried: state == ChildState::Handled && step.is_retried,
-            ..Default::default()
+            has_message: false,
         })
     };
     children.iter().filter_map(describe).collect()

@@ -6,10 +6,10 @@
 
 use super::compensation::CompensationState;
 use super::walk::{Gate, Outcome, Walk};
-use super::{FamilyPlan, Member, Problem, Treatment};
+use super::{Member, Problem, Treatment};
 use crate::command::{RepairOptions, RepairPlan, RepairWay};
-use crate::repair::StepEffect;
-use crate::state::InstanceRecord;
+use crate::repair::{Preview, StepEffect};
+use crate::state::{InstanceRecord, SkipReason};
 
 impl<'a> Walk<'a> {
     /// An operator has chosen the handler itself. Its instance stays as it is.
@@ -21,7 +21,7 @@ impl<'a> Walk<'a> {
         let treatment = match self.family.state_of_handler(handler) {
             _ if record.is_waived() => return Outcome::Unchanged,
             _ if self.family.request.is_outdated => {
-                Treatment::NeedsPerson(Problem::OutdatedHandler)
+                Treatment::NeedsPerson(Problem::Refused(SkipReason::OutdatedHandler))
             }
             CompensationState::Unclear(problem) => Treatment::NeedsPerson(problem),
             _ => self.rerun_handler(handler),
@@ -34,7 +34,7 @@ impl<'a> Walk<'a> {
         let plan = match self.continue_handler(handler) {
             Some(plan) => plan,
             None if self.family.has_running_descendant(handler) => {
-                return Treatment::NeedsPerson(Problem::RunningChild);
+                return Treatment::NeedsPerson(Problem::Refused(SkipReason::RunningChild));
             }
             // Its children would make new keys, so a completed refund would run again.
             None if self.family.has_completed_descendant(handler) => {
@@ -67,7 +67,7 @@ impl<'a> Walk<'a> {
 
     /// Returns `None` if a failure would stay.
     fn continue_handler(&mut self, handler: &'a Member) -> Option<RepairPlan> {
-        let mut trial = Walk { family: self.family, result: FamilyPlan::default() };
+        let mut trial = Walk { family: self.family, result: Preview::default() };
         let Outcome::Plan(plan) = trial.visit_failed(handler, handler.record()?, Gate::Open) else {
             return None;
         };

@@ -19,11 +19,11 @@ mod waiting_parents;
 mod walk;
 
 pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
-pub use self::outcome::{FamilyPlan, MemberDecision, Problem, Treatment};
+pub use self::outcome::{MemberDecision, Problem, Treatment};
 
 use crate::command::{Feature, RepairOptions};
 use crate::read::ListFilter;
-use crate::repair::StepEffect;
+use crate::repair::{Preview, StepEffect};
 use crate::state::message::ParentRef;
 use crate::state::{InstanceKey, InstanceRecord, Phase, SkipReason};
 
@@ -127,7 +127,7 @@ impl Family {
             options: options.clone(),
             now,
             filter: filter.clone(),
-            earlier_link: None,
+
             command_set,
         };
         self.members[self.answered..].iter().map(query).collect()
@@ -190,7 +190,7 @@ impl Family {
     }
 
     /// Decides about all members.
-    pub fn plan(&self) -> FamilyPlan {
-        FamilyPlan { is_truncated: self.is_truncated, ..walk::decide(self) }
+    pub fn plan(&self) -> Preview {
+        Preview { is_truncated: self.is_truncated, ..walk::decide(self) }
     }
 }

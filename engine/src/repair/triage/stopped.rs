@@ -5,7 +5,7 @@ use super::walk::{Gate, Outcome, Walk};
 use super::{Family, Member, Problem, Treatment};
 use crate::command::{Feature, RepairWay};
 use crate::repair::{StepEffect, StepGroup};
-use crate::state::{InstanceRecord, Phase};
+use crate::state::{InstanceRecord, Phase, SkipReason};
 
 /// All that the table asks about a member.
 struct Facts<'a> {
@@ -64,7 +64,9 @@ impl<'a> Facts<'a> {
             Gate::Closed(problem) => Err(problem),
             Gate::Soon | Gate::Unneeded => Err(Problem::ParentStays),
             Gate::Open if is_repaired => Err(Problem::FailedAgain),
-            Gate::Open if record.kept().dropped() > 0 => Err(Problem::EventsDropped),
+            Gate::Open if record.kept().dropped() > 0 => {
+                Err(Problem::Refused(SkipReason::EventsDropped))
+            }
             Gate::Open => family.check_descendants(member),
         };
         let starts_over = family.request.starts_over && is_compensated && start_over.is_ok();

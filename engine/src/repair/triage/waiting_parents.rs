@@ -9,23 +9,16 @@ use super::compensation::Readiness;
 use super::walk::{Gate, Walk};
 use super::{ChildState, DiagnosedChild, Member, Problem, Treatment};
 use crate::command::{Feature, PlannedChild, RepairFamily, RepairPlan, RepairWay};
-use crate::state::InstanceKey;
+use crate::state::{InstanceKey, SkipReason};
 
 impl Walk<'_> {
     /// Plans for the children of a running parent whose handlers run. Their decisions begin at the index `first`.
     pub(super) fn await_start_overs(&mut self, parent: &Member, gate: Gate, first: usize) {
         let family = self.family;
-        let has_handler =
-            |it: Treatment| matches!(it, Treatment::HandlerRunsAgain | Treatment::Waits);
-        let decisions = self
-            .result
-            .decisions
-            .iter()
-            .enumerate()
-            .skip(first)
-            .filter(|(_, it)| has_handler(it.treatment));
+        let decisions = self.result.decisions.iter().enumerate().skip(first);
+        let waiting = decisions.filter(|(_, it)| it.has_handler_first());
         let decisions: BTreeMap<_, _> =
-            decisions.map(|(index, it)| (it.instance.clone(), index)).collect();
+            waiting.map(|(index, it)| (it.instance.clone(), index)).collect();
         let mut planned = Vec::new();
         for (child, member) in parent.found.children.iter().zip(&parent.children) {
             let Some(member) = member.map(|it| &family.members[it]) else { continue };
@@ -75,7 +68,10 @@ impl Walk<'_> {
             && request.has(Feature::CompensationsFirst)
             && !record.is_stopped_on_purpose();
         let is_awaited = !child.is_earlier
-            && matches!(gate, Gate::Open | Gate::Soon | Gate::Closed(Problem::ParentIsBusy));
+            && matches!(
+                gate,
+                Gate::Open | Gate::Soon | Gate::Closed(Problem::Refused(SkipReason::OpenStep))
+            );
         let has_compensation = record.phase().is_being_undone() || record.due_handler().is_some();
         is_wanted
             && is_awaited

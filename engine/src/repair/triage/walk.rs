@@ -3,11 +3,9 @@
 //! A child goes on only if its parent takes the failure back. So the question whether the parent could do this goes down the
 //! family, as a [`Gate`], and the plans of the children come up.
 
-use super::{
-    ChildState, DiagnosedChild, Family, FamilyPlan, Member, MemberDecision, Problem, Treatment,
-};
+use super::{ChildState, DiagnosedChild, Family, Member, MemberDecision, Problem, Treatment};
 use crate::command::{PlannedChild, RepairFamily, RepairOptions, RepairPlan, RepairWay};
-use crate::repair::StepEffect;
+use crate::repair::{Preview, StepEffect};
 use crate::state::{InstanceKey, InstanceRecord, Phase, SkipReason};
 
 /// Whether the parent of a member would take its failure back.
@@ -40,11 +38,11 @@ pub(super) enum Outcome {
 
 pub(super) struct Walk<'a> {
     pub(super) family: &'a Family,
-    pub(super) result: FamilyPlan,
+    pub(super) result: Preview,
 }
 
-pub(super) fn decide(family: &Family) -> FamilyPlan {
-    let mut walk = Walk { family, result: FamilyPlan::default() };
+pub(super) fn decide(family: &Family) -> Preview {
+    let mut walk = Walk { family, result: Preview::default() };
     if let Some(top) = family.members.first() {
         let has_parent = top.record().is_some_and(|it| it.parent().is_some());
         let gate = if has_parent { Gate::Closed(Problem::ParentGone) } else { Gate::Open };
@@ -56,7 +54,7 @@ pub(super) fn decide(family: &Family) -> FamilyPlan {
     }
     let mut result = walk.result;
     // This joins the steps with equal names.
-    result.include_effects(FamilyPlan::default());
+    result.include(Preview::default());
     result
 }
 
@@ -97,17 +95,13 @@ impl<'a> Walk<'a> {
     }
 
     fn visit_running(&mut self, member: &'a Member, record: &InstanceRecord) -> Outcome {
+        use SkipReason::{MayHaveEnded, MixedSteps, OpenStep, Overtaken, TimedOut, TooManyEvents};
         let gate = match member.refusal(true) {
             None => Gate::Open,
             Some(SkipReason::WrongStatus) => Gate::Soon,
-            Some(SkipReason::OpenStep) => Gate::Closed(Problem::ParentIsBusy),
             Some(
-                reason @ (SkipReason::TimedOut
-                | SkipReason::Overtaken
-                | SkipReason::MixedSteps
-                | SkipReason::MayHaveEnded
-                | SkipReason::TooManyEvents),
-            ) => Gate::Closed(Problem::of(reason)),
+                it @ (OpenStep | TimedOut | Overtaken | MixedSteps | MayHaveEnded | TooManyEvents),
+            ) => Gate::Closed(Problem::Refused(it)),
             Some(_) => Gate::Closed(Problem::ParentStays),
         };
         if member.found.is_compensation_handler && self.family.is_repaired(record) {
@@ -266,10 +260,7 @@ impl<'a> Walk<'a> {
         let Gate::Closed(problem) = gate else { return };
         let causes = match problem {
             Problem::ParentWentOn => &parent.found.later_steps,
-            Problem::TimedOut
-            | Problem::Overtaken
-            | Problem::MixedSteps
-            | Problem::MayHaveEnded => &parent.found.causes,
+            Problem::Refused(_) => &parent.found.causes,
             _ => return,
         };
         let is_kept = |it: &&mut MemberDecision| {
@@ -352,13 +343,12 @@ impl<'a> Walk<'a> {
     }
 
     fn push(&mut self, instance: &str, treatment: Treatment, goes_on_later: bool) {
-        let (instance, causes) = (instance.to_owned(), Vec::new());
         self.result.decisions.push(MemberDecision {
-            instance,
+            instance: instance.to_owned(),
             treatment,
             goes_on_later,
             command: None,
-            causes,
+            causes: Vec::new(),
             later_steps: Vec::new(),
             may_be_reset: false,
         });

@@ -7,8 +7,8 @@ use crate::command::{COMMAND_SET, Feature, RepairOptions};
 use crate::read::Query as _;
 use crate::repair::Problem::*;
 use crate::repair::Treatment::{self, *};
-use crate::repair::{Family, FamilyPlan, FamilyRequest, History, StepEffect};
-use crate::state::InstanceKey;
+use crate::repair::{Family, FamilyRequest, History, Preview, StepEffect};
+use crate::state::{InstanceKey, SkipReason};
 use crate::tests::repairs::partition::{child, fail, lock};
 use crate::view::View;
 
@@ -16,7 +16,7 @@ use crate::view::View;
 pub(crate) fn plan_family<'a>(
     request: FamilyRequest,
     rows_of: impl Fn(&str) -> &'a dyn View,
-) -> FamilyPlan {
+) -> Preview {
     let mut family = Family::new(request);
     while let queries = family.queries()
         && !queries.is_empty()
@@ -47,11 +47,11 @@ impl TestPartition {
         partition
     }
 
-    pub(super) fn plan_pass(&self, request: FamilyRequest) -> FamilyPlan {
+    pub(super) fn plan_pass(&self, request: FamilyRequest) -> Preview {
         plan_family(request, |_| &self.rows)
     }
 
-    pub(super) fn execute(&mut self, plan: FamilyPlan) {
+    pub(super) fn execute(&mut self, plan: Preview) {
         for command in plan.announcements.into_iter().chain(plan.commands) {
             assert!(self.propose(Command::RepairFamily(command)).is_ok());
         }
@@ -203,7 +203,7 @@ fn a_timer_that_has_lost_against_the_failure_does_not_win_afterwards() {
     partition.now = due;
     partition.fire_timers();
     partition.answer("a", Vec::new());
-    partition.pass(request(&["a"], false, 1), &[("c", NeedsPerson(TimedOut))]);
+    partition.pass(request(&["a"], false, 1), &[("c", NeedsPerson(Refused(SkipReason::TimedOut)))]);
 }
 
 #[test]
@@ -217,7 +217,10 @@ fn after_an_event_the_code_decides_whether_its_child_goes_on() {
         partition.answer("a", Vec::new());
         partition.raise_event("a", "cancel");
         let plan = partition.plan_pass(request(&["a"], false, 1));
-        assert_eq!(plan.decisions[0].treatment == NeedsPerson(MayHaveEnded), !reports_ends);
+        assert_eq!(
+            plan.decisions[0].treatment == NeedsPerson(Refused(SkipReason::MayHaveEnded)),
+            !reports_ends
+        );
         partition.execute(plan);
         assert_eq!(partition.record("c").status(), Failed, "the child waits for the turn");
         partition.answer("a", Vec::from_iter(gives_up.then(|| schedule_activity(2))));
@@ -272,9 +275,9 @@ fn a_parent_that_cannot_take_the_failure_back_leaves_the_child_to_a_person() {
     let cases = [
         (false, vec![timer(3, i64::MAX / 2)], ParentWentOn),
         (false, end(Completed), ParentCompleted),
-        (true, vec![schedule_activity(3)], ParentIsBusy),
-        (true, vec![call(3)], ParentIsBusy),
-        (true, vec![lock(3)], ParentIsBusy),
+        (true, vec![schedule_activity(3)], Refused(SkipReason::OpenStep)),
+        (true, vec![call(3)], Refused(SkipReason::OpenStep)),
+        (true, vec![lock(3)], Refused(SkipReason::OpenStep)),
     ];
     for (is_before_failure, actions, problem) in cases {
         let mut partition = with_handler("c", true);

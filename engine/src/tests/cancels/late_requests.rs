@@ -2,8 +2,9 @@
 
 use super::families::request;
 use super::*;
-use crate::repair::Problem::EventsDropped;
+use crate::repair::Problem::Refused;
 use crate::repair::Treatment::*;
+use crate::state::SkipReason;
 
 #[test]
 fn a_late_cancellation_or_termination_leaves_only_the_compensation_to_a_repair() {
@@ -82,5 +83,6 @@ fn a_dropped_event_needs_a_person() {
     for _ in 0..11 {
         assert!(partition.raise_event("a", "order").is_ok());
     }
-    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(EventsDropped))]);
+    partition
+        .pass(request(&["a"], false, 1), &[("a", NeedsPerson(Refused(SkipReason::EventsDropped)))]);
 }

@@ -5,8 +5,9 @@ use super::*;
 use crate::command::CompleteActivity;
 use crate::event;
 use crate::read::{TurnBudget, TurnEvents};
-use crate::repair::Problem::{EarlierOpenStep, InterruptedRepair, MayHaveEnded, TooManyEvents};
+use crate::repair::Problem::Refused;
 use crate::repair::Treatment::*;
+use crate::state::SkipReason;
 use crate::state::tables::TASKS;
 use crate::tests::repairs::partition::{fail, fail_with};
 
@@ -67,7 +68,8 @@ fn the_step_waits_for_the_events_that_do_not_fit_into_the_first_turn() {
 fn an_empty_answer_to_an_event_proves_nothing_if_the_worker_hides_its_ends() {
     let mut partition = failed_order(false);
     partition.raise_event("a", "cancel");
-    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(MayHaveEnded))]);
+    partition
+        .pass(request(&["a"], false, 1), &[("a", NeedsPerson(Refused(SkipReason::MayHaveEnded)))]);
 
     // The order has failed in Python, and .NET takes the turn after its repair.
     let mut partition = failed_order(true);
@@ -85,7 +87,10 @@ fn an_earlier_activity_without_a_result_needs_a_person() {
     let refund = partition.begin_activity("a", 2);
     partition.fail_activity(&refund);
     partition.answer("a", vec![fail("TaskFailedError")]);
-    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(EarlierOpenStep))]);
+    partition.pass(
+        request(&["a"], false, 1),
+        &[("a", NeedsPerson(Refused(SkipReason::EarlierOpenStep)))],
+    );
 }
 
 #[test]
@@ -104,9 +109,10 @@ fn an_error_of_its_own_repeats_no_step_if_the_worker_hides_its_ends() {
 
 #[test]
 fn code_that_fails_before_the_repeated_step_needs_a_person() {
-    for (request_of_step, treatment) in
-        [(vec![schedule_activity(1)], Continues), (Vec::new(), NeedsPerson(InterruptedRepair))]
-    {
+    for (request_of_step, treatment) in [
+        (vec![schedule_activity(1)], Continues),
+        (Vec::new(), NeedsPerson(Refused(SkipReason::InterruptedRepair))),
+    ] {
         let mut partition = failed_order(true);
         partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
         partition.answer("a", [request_of_step, vec![fail("KeyError")]].concat());
@@ -133,7 +139,8 @@ fn no_event_waits_in_a_backlog_while_the_repeated_step_runs() {
 
     let mut partition = failed_order(true);
     partition.raise_large_events(35);
-    partition.pass(request(&["a"], false, 1), &[("a", NeedsPerson(TooManyEvents))]);
+    partition
+        .pass(request(&["a"], false, 1), &[("a", NeedsPerson(Refused(SkipReason::TooManyEvents)))]);
 }
 
 impl TestPartition {

@@ -24,7 +24,9 @@ impl EndingSimulation {
             self.waive_a_handler();
         }
         if self.has(Feature::FamilyRepairs) && self.random.one_in(2) {
-            match self.hashes.is_some() || self.random.one_in(4) {
+            // The planner makes only commands that have a turn after the repair.
+            let is_old = self.hashes.is_some() || !self.has(Feature::RepairTurns);
+            match is_old || self.random.one_in(4) {
                 true => self.follow_any_plan(),
                 false => self.repair_a_family(),
             }
@@ -103,7 +105,7 @@ impl EndingSimulation {
             line: vec![self.random_instance()],
             options: RepairOptions {
                 defers_children: self.random.one_in(2),
-                has_repair_turn: self.has(Feature::RepairTurns),
+                has_repair_turn: true,
                 ..Default::default()
             },
             starts_over: !self.random.one_in(4),

@@ -37,10 +37,7 @@ pub(super) fn records() -> Vec<Entry> {
             Unawaited { carried: 1, since: 2, dropped: vec![3], dropped_count: 4 },
             &["0801 1002 1a0103 2004"],
         ),
-        record(
-            UndoneBy { instance: "a".into(), is_complete: true, parent: "b".into() },
-            &["0a0161 1001 1a0162"],
-        ),
+        record(UndoneBy { instance: "a".into(), is_complete: true }, &["0a0161 1001"]),
         record(
             CancelRequest { follows_failure: true, undone_with: "a".into(), ..Default::default() },
             &["2001 2a0161"],

@@ -34,7 +34,6 @@ pub(super) fn records() -> Vec<Entry> {
         number: 2,
         state: 1,
         has_message: true,
-        earlier_link: set(),
         ..Default::default()
     };
     vec![
@@ -56,16 +55,10 @@ pub(super) fn records() -> Vec<Entry> {
         record(AdvanceJob { repaired: 1, ..Default::default() }, &["12040a021001 5801"]),
         record(JobSpec { starts_over: true, ..Default::default() }, &["0a021001 5001"]),
         record(
-            GetDiagnosis {
-                parent: set(),
-                now: 4,
-                filter: set(),
-                earlier_link: set(),
-                ..Default::default()
-            },
-            &["0a00 12021200 1a00 2004 2a021001 3200"],
+            GetDiagnosis { parent: set(), now: 4, filter: set(), ..Default::default() },
+            &["0a00 12021200 1a00 2004 2a021001"],
         ),
         record(diagnosis, &["0a00 1001 1801 22021a00 2801 3001 3801 4001 4a00 5200"]),
-        record(child, &["0a0161 1002 1a00 2001 2801 3200"]),
+        record(child, &["0a0161 1002 1a00 2001 2801"]),
     ]
 }

@@ -117,7 +117,7 @@ fn a_reset_names_the_steps_of_a_forgotten_child_and_waits_for_its_descendants() 
     assert_eq!(partition.try_repair(number(0)), Err(SkipReason::RunningChild));
 
     partition.propose(terminate("grandchild", None, false));
-    let steps = partition.preview(number(0), None).0.steps();
+    let steps = partition.preview(number(0), None).0.steps;
     assert_eq!(
         (steps[0].effect(), &*steps[0].instance, &*steps[0].name),
         (StepEffect::RunsAgain, "c", "A")

@@ -103,7 +103,7 @@ fn a_preview_names_the_events_that_no_history_has_room_for() {
     }
     partition.complete_turn(&turn, vec![fail("KeyError")]);
 
-    let steps = partition.preview(None, Some(RepairOptions::default())).0.steps();
+    let steps = partition.preview(None, Some(RepairOptions::default())).0.steps;
     assert_eq!(
         steps.iter().map(|it| (it.effect(), it.count)).collect::<Vec<_>>(),
         [(StepEffect::Dropped, 2)]

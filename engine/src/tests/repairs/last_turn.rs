@@ -3,7 +3,7 @@
 use durahub_proto::wire::{OrchestrationStatus, OrchestratorAction};
 
 use super::partition::*;
-use crate::repair::{check_last_turn, misplaced_action};
+use crate::repair::{filter_last_turn, misplaced_action};
 use crate::tests::builders::{action, complete, schedule_activity};
 use crate::tests::partition::TestPartition;
 
@@ -11,7 +11,8 @@ use crate::tests::partition::TestPartition;
 fn check(partition: &TestPartition, mut actions: Vec<OrchestratorAction>) -> (Vec<i32>, bool) {
     let turn = partition.next_turn("a").unwrap().id;
     let is_misplaced = misplaced_action(&partition.rows, &turn, &actions).is_some();
-    let is_held = check_last_turn(&partition.rows, &turn, &mut actions).is_some() || is_misplaced;
+    let filtered = filter_last_turn(&partition.rows, &turn, &mut actions);
+    let is_held = filtered.is_some_and(|it| it.replay_error.is_some()) || is_misplaced;
     (actions.iter().map(|action| action.id).collect(), is_held)
 }
 

@@ -23,7 +23,7 @@ use super::simulation::Simulation;
 use super::{HUB, SECOND};
 use crate::command::{CompleteActivity, FireTimers, Repair, RepairOptions, Sweep};
 use crate::read::{self, GetChildren, Query as _};
-use crate::repair::{GetRepair, Preview, PreviewRefusal, StepRef};
+use crate::repair::{FamilyCheck, GetRepair, Preview, PreviewRefusal, StepRef};
 use crate::state::SkipReason;
 use crate::state::tables::{INSTANCES, TASKS};
 use crate::tests::index_checks::stored_histories;
@@ -33,33 +33,20 @@ use crate::{Command, InstanceRecord};
 pub(super) fn prepare<'a>(
     partitions: &[&Rows],
     rows_of: impl Fn(&str) -> &'a Rows,
-    mut query: GetRepair,
+    query: GetRepair,
 ) -> (Preview, Repair) {
-    let instance = query.at.instance.clone();
-    let answer = query.run(rows_of(&instance));
-    let revision = answer.revision.expect("the instance exists");
-    let mut preview = Preview::new(&instance, answer);
-    loop {
-        for parent in preview.take_searches() {
+    let ask = |query: &GetRepair| query.run(rows_of(&query.at.instance));
+    let mut family = FamilyCheck::new(query);
+    while let queries = family.queries()
+        && !queries.is_empty()
+    {
+        queries.iter().for_each(|query| family.add(ask(query)));
+        for parent in family.take_searches() {
             let search = GetChildren { hub: HUB, parent, after: String::new() };
-            partitions.iter().for_each(|rows| preview.add_found(HUB, search.run(*rows).children));
-        }
-        let checks = preview.take_checks();
-        if checks.is_empty() {
-            break;
-        }
-        for check in checks {
-            let answer = check.query.run(rows_of(&check.query.at.instance));
-            preview.add(check, answer);
+            partitions.iter().for_each(|rows| family.add_found(search.run(*rows).children));
         }
     }
-    let senders = preview.forgotten_senders();
-    if let Some(options) = query.options.as_mut().filter(|_| !senders.is_empty()) {
-        options.forgotten_senders = senders;
-        return prepare(partitions, rows_of, query);
-    }
-    let GetRepair { step, options, .. } = query;
-    (preview, Repair { hub: HUB, instance, step, revision, options, ..Default::default() })
+    (family.preview(), family.command().expect("the instance exists"))
 }
 
 fn number(number: u32) -> Option<StepRef> {
@@ -187,7 +174,7 @@ impl Simulation<World> {
             );
             return Err(refusal);
         }
-        let named: BTreeSet<_> = preview.steps().into_iter().map(|group| group.name).collect();
+        let named: BTreeSet<_> = preview.steps.into_iter().map(|group| group.name).collect();
         self.state.completed.retain(|(name, _)| !named.contains(name));
         self.counts.add(kind, 1);
         self.send(instance, Command::Repair(repair))

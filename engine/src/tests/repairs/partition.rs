@@ -180,7 +180,7 @@ impl TestPartition {
             }
         }
         self.deliver_messages();
-        Ok(preview.steps().iter().map(|it| (it.effect(), it.number)).collect())
+        Ok(preview.steps.iter().map(|it| (it.effect(), it.number)).collect())
     }
 
     pub(crate) fn record(&self, instance: &str) -> InstanceRecord {

@@ -4,13 +4,12 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::fields::{choice, json, optional, required};
-use super::{Form, family, milliseconds, refusal, repair};
+use super::{Form, milliseconds, repair};
 use crate::api::actions::{
     Action, ActionRequest, CancelOptions, LATE_STOP_NOTE, PurgeOptions, RaiseOptions, ResetOptions,
     RestartOptions, ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
 };
-use crate::api::model::{HubView, RepairOptions, SkipReason};
-use crate::http::dashboard::page::Page;
+use crate::api::model::{HubView, RepairOptions};
 use crate::http::dashboard::parts::text::{count, name};
 use crate::http::dashboard::parts::warnings;
 use crate::http::parameters::Parameters;
@@ -81,7 +80,7 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
             recursive,
             no_handler: values.get("handler") == "none",
         }),
-        Action::Repair => ActionRequest::Repair(family::options_in(values)),
+        Action::Repair => ActionRequest::Repair(repair::family_options_in(values)),
         Action::Rewind => ActionRequest::Rewind(RewindOptions {
             reason: text,
             repeat_failed,
@@ -105,9 +104,8 @@ pub(super) fn request(name: &str, values: &Parameters) -> Result<ActionRequest, 
     })
 }
 
-/// The form for one instance. A rewind and a reset have [their own](repair::form).
+/// The form for one instance. The repairs have [their own](repair::form).
 pub(super) async fn form(
-    page: &Page,
     hub: &HubView,
     id: &str,
     action: Action,
@@ -130,14 +128,6 @@ pub(super) async fn form(
             submit = "Cancel the instance";
             notes = hub.cancel_warnings(id).await?;
         }
-        Action::Restart => {
-            let preview = Box::pin(hub.preview_restart(id, values.has("undo-anyway"))).await?;
-            // The rule `once` still allows a restart with a new id.
-            if preview.obstacle.as_ref().is_some_and(|it| it.reason != SkipReason::RunsOnce) {
-                let body = refusal::show(page, id, &preview);
-                return Ok(Form { title, body, submit: None, is_destructive: false });
-            }
-        }
         _ => {}
     }
     if hub.api.takes_late_stop(hub.id, id, action).await? {
@@ -153,7 +143,7 @@ pub(super) async fn form(
     }
     notes.splice(..0, handlers.clone());
     let body = html! {
-        @if action == Action::Restart { (repair::repeat(&action.effect("this instance"))) } @else { p { (action.effect("this instance")) } }
+        p { (action.effect("this instance")) }
         (warnings(&notes))
         (options(action, values, &events, children.as_deref()))
         @if action == Action::Terminate && !handlers.is_empty() { (handler_choice(values)) }

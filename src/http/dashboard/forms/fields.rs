@@ -4,9 +4,8 @@ use maud::{Markup, html};
 use tonic::Status;
 
 use super::change::Change;
-use super::{Form, action, edits, family, handler, job, limit, repair, schedule};
+use super::{Form, action, edits, handler, job, limit, repair, schedule, step};
 use crate::api::Call;
-use crate::api::actions::ActionRequest;
 use crate::api::changes::{
     CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ControlStep,
     DeleteEntity, InstanceAction, SignalEntity,
@@ -43,17 +42,14 @@ pub(super) async fn form(
         Change::Start(_) => {
             new("Start", "an orchestration", start(&hub().await?, values, &page.times).await?)
         }
-        Change::Instance(InstanceAction { id, request: ActionRequest::Repair(_) }) => {
-            family::form(page, &hub().await?, id, values).await?
-        }
         Change::Instance(InstanceAction { id, request }) => match request.action() {
-            action @ (Action::Rewind | Action::Reset) => {
+            action @ (Action::Repair | Action::Rewind | Action::Reset | Action::Restart) => {
                 repair::form(page, &hub().await?, id, action, values).await?
             }
-            action => action::form(page, &hub().await?, id, action, values).await?,
+            action => action::form(&hub().await?, id, action, values).await?,
         },
         Change::Step(ControlStep { id, .. }) => {
-            repair::step_form(page, &hub().await?, id, values.number("step")?, values).await?
+            step::form(page, &hub().await?, id, values.number("step")?, values).await?
         }
         Change::Call(CallEntity { id, .. }) => new("Call", id, call(values)),
         Change::CreateJob(request) => job::form(page, &hub().await?, request, values).await?,

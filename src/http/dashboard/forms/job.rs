@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::action::{handler_choice, options};
 use super::fields::optional;
-use super::{Form, family, repair};
+use super::{Form, preview, repair};
 use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::{count, instances, name, number, shorten};
@@ -35,10 +35,10 @@ pub(super) async fn form(
     let targets = format!("{at_least}{}", instances(found.affected));
     let may_change = found.affected > 0 || !found.is_exact;
     let drops_work = |status: InstanceStatus| found.with_work_to_drop.contains(&status);
+    let shown = found.preview();
     let body = html! {
-        (repair::repeats(&found.steps))
-        @if let Some(report) = &found.repair { (family::repeats(report)) }
-        @if action == Action::Restart && may_change { (repair::repeat("Each restart repeats all steps, also those that have completed.")) }
+        (preview::repeats(&shown))
+        @if action == Action::Restart && may_change { (preview::repeat("Each restart repeats all steps, also those that have completed.")) }
         p.muted {
             "This is a dry run, and nothing has changed yet. "
             @if request.q.is_empty() { "No filter is set." } @else { "Filter: " code { (shorten(&request.q, 200)) } }
@@ -49,8 +49,8 @@ pub(super) async fn form(
             @else if request.to_end { (repair::TO_END.replace("{}", &targets)) }
             @else { (action.effect(&targets)) }
         }
-        @if let Some(report) = &found.repair {
-            (family::plan(page, values, report))
+        @if found.repair.is_some() {
+            (preview::effects(page, &shown))
         } @else {
             (table("Effect", &["Status", "#Matches", "Effect"], html! {
                 @for status in InstanceStatus::ALL.into_iter().filter(|status| found.matches.of(*status) > 0) {
@@ -81,8 +81,8 @@ pub(super) async fn form(
         @if found.skipped_handlers > 0 {
             p { "The job skips " (instances(found.skipped_handlers)) " that belong to handlers." }
         }
-        @if found.checked > found.refused && matches!(action, Action::Rewind | Action::Reset) { (repair::affected(&found.steps)) }
-        (repair::option_fields(page, action, values, &found.steps))
+        @if found.checked > found.refused && matches!(action, Action::Rewind | Action::Reset) { (preview::effects(page, &shown)) }
+        (preview::offers(page, action, values, &shown))
         @if found.repair.is_none() && found.checked > 0 && found.checked < found.affected + found.refused {
             p.muted { "The dry run has checked the first " (instances(found.checked)) ". The job checks all." }
         }

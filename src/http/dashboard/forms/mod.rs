@@ -9,15 +9,16 @@ mod change;
 mod checks;
 mod commands;
 mod edits;
-mod family;
 mod fields;
 mod handler;
 mod hints;
 mod job;
 mod limit;
+mod preview;
 mod refusal;
 mod repair;
 mod schedule;
+mod step;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,15 +1,15 @@
-//! Shows why a rewind, a reset or a restart is refused: a short sentence, and the button that leads on.
+//! Shows why a rewind, a reset or a restart is refused: the cause, and the button that leads on.
 
 use maud::{Markup, html};
 
-use crate::api::model::{Obstacle, RepairPreview, SkipReason, skip_text};
+use crate::api::model::{Obstacle, RepairPreview, See, SkipReason};
 use crate::http::dashboard::page::Page;
 use crate::http::dashboard::parts::text::sentence;
 use crate::http::dashboard::parts::{form_button, instance_link};
 
 /// `id` is the instance that the user wants to repair.
 pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {
-    let (Some(Obstacle { reason, instance }), Some(refusal)) =
+    let (Some(Obstacle { reason, instance, see, text, .. }), Some(refusal)) =
         (&preview.obstacle, &preview.refusal)
     else {
         return html! {};
@@ -25,24 +25,17 @@ pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {
         SkipReason::OutdatedHandler => {
             form_button(&page.here().with("undo-anyway", "yes"), "Undo anyway…")
         }
-        SkipReason::NewSteps
-        | SkipReason::LocksLost
-        | SkipReason::Terminated
-        | SkipReason::NoSuchStep
-        | SkipReason::NoSuchEvent
-        | SkipReason::InCriticalSection
-            if instance == id =>
-        {
+        _ if instance == id && matches!(see, See::Steps | See::Reset) => {
             form_button(&form("reset", id), "Choose a step for a reset…")
         }
         // The repair leaves a descendant that it cannot help, and goes on with the others.
-        _ if instance != id || *reason == SkipReason::Undone => repair(id),
+        _ if instance != id || *see == See::RepairOfRoot => repair(id),
         _ => html! { a.button href=(page.links.instance(id)) { "Show its steps" } },
     };
     html! {
         p.problem {
             @if instance != id { "Because of " (instance_link(&page.links, instance)) ": " }
-            (skip_text(*reason))
+            (sentence(text))
         }
         p.actions { (way_out) }
         details { summary { "Details" } p { (sentence(refusal)) } }

@@ -1,0 +1,110 @@
+//! `durahub instance rewind` and `durahub instance reset`.
+
+use clap::Args;
+use durahub_proto::own;
+use durahub_proto::own::instance_service_client::InstanceServiceClient;
+use serde_json::json;
+
+use super::ActionArgs;
+use super::preview::{preview_text, print};
+use crate::api::actions::{ResetOptions, RewindOptions};
+use crate::api::model::{RepairOptions, RepairPreview};
+use crate::cli::connect::{Connection, Output, durable_task_client};
+use crate::cli::failure::Failure;
+use crate::cli::json::parse;
+use crate::cli::{confirm, output};
+
+const NO_STEP: &str = "No step runs again.";
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct RewindArgs {
+    #[command(flatten)]
+    pub(super) action: ActionArgs<RewindOptions>,
+    /// Only show what would happen.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// At a terminal, do not ask, even if a handler has run.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ResetArgs {
+    #[command(flatten)]
+    action: ActionArgs<ResetOptions>,
+    /// Only show what would happen.
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Do not ask. Without a terminal, the command needs this option.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
+}
+
+/// Reads what a reset to the step `to` would do, or without `to` a rewind.
+async fn read_preview(
+    connection: &Connection,
+    id: &str,
+    to: Option<String>,
+    options: RepairOptions,
+) -> anyhow::Result<RepairPreview> {
+    let request =
+        own::PreviewRepairRequest { instance_id: id.to_owned(), to, options: Some(options) };
+    parse(InstanceServiceClient::new(connection.clone()).preview_repair(request).await)
+}
+
+pub(super) async fn rewind(
+    connection: Connection,
+    output: Output,
+    args: RewindArgs,
+) -> anyhow::Result<()> {
+    let RewindArgs { action: ActionArgs { id, options }, dry_run, yes } = args;
+    let mut preview = read_preview(&connection, &id, None, options.repair_options()).await?;
+    if dry_run {
+        return print(&preview, output, NO_STEP);
+    }
+    let mut warnings = std::mem::take(&mut preview.warnings);
+    if !yes && !preview.handlers.is_empty() && confirm::has_terminal() {
+        warnings.drain(..).for_each(|warning| output::note(&warning));
+        confirm::ask("A handler has run, and may have undone steps. Rewind anyway?", "rewind")?;
+    }
+    let request = options.into_wire(id.clone());
+    durable_task_client(connection).rewind_instance(request).await.map_err(Failure::from)?;
+    warnings.iter().for_each(|warning| output::note(warning));
+    let result = format!("{}{}: rewound\n", preview_text(&preview), output::escape_controls(&id));
+    match output {
+        Output::Table => output::print(&result),
+        Output::Json => output::print_json(&json!({ "instanceId": id })),
+    }
+}
+
+pub(super) async fn reset(
+    connection: Connection,
+    output: Output,
+    args: ResetArgs,
+) -> anyhow::Result<()> {
+    let ActionArgs { id: instance_id, options } = args.action;
+    let step = Some(options.to.clone());
+    let preview = read_preview(&connection, &instance_id, step, options.repair_options()).await?;
+    print(&preview, output, NO_STEP)?;
+    if args.dry_run {
+        return Ok(());
+    }
+    let id = output::escape_controls(&instance_id);
+    let to = preview.step.filter(|_| !options.to_end).map(|step| step.to_string());
+    let (question, result) = match &to {
+        None => {
+            (format!("Take the termination of {id} back?"), "its termination is taken back".into())
+        }
+        Some(to) => (format!("Reset {id} to step {to}?"), format!("continues before step {to}")),
+    };
+    if !args.yes {
+        confirm::ask(&question, "reset")?;
+    }
+    let (to, revision) = (to.unwrap_or_default(), Some(preview.revision));
+    let request = ResetOptions { to, revision, ..options }.into_wire(instance_id);
+    InstanceServiceClient::new(connection).reset_instance(request).await.map_err(Failure::from)?;
+    match output {
+        Output::Table => output::print(&format!("{id}: {result}\n")),
+        Output::Json => Ok(()),
+    }
+}
