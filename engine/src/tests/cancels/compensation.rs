@@ -132,7 +132,7 @@ fn a_parent_gets_the_failure_after_the_compensation_and_no_rewind_continues_this
 }
 
 #[test]
-fn superseded_attempts_and_stopped_children_do_not_prevent_a_rewind() {
+fn a_stopped_child_prevents_a_rewind_but_a_superseded_attempt_does_not() {
     let mut partition = with_handler("c", true);
     partition.answer("a", vec![child(1, "first")]);
     partition.answer("first", end(Failed));
@@ -141,7 +141,8 @@ fn superseded_attempts_and_stopped_children_do_not_prevent_a_rewind() {
     partition.cancel("second", 60);
     partition.undo("second");
     partition.answer("a", vec![fail("TaskFailedError")]);
-    partition.try_repair(None).unwrap();
+    assert_eq!(partition.try_repair(None), Err(SkipReason::Stopped));
+    assert_eq!(partition.preview(None, None).0.refusal.unwrap().instance, "second");
     assert_eq!(partition.settled("second").status(), Terminated, "its stop is final");
 }
 

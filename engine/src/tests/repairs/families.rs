@@ -64,15 +64,13 @@ fn no_repair_starts_a_child_again_while_a_descendant_runs() {
         if is_purged {
             partition.propose(purge("c"));
         }
-        for step in [None, number(0)] {
-            assert_eq!(
-                partition.try_repair(step),
-                Err(SkipReason::RunningChild),
-                "{continues_as_new} {is_purged}"
-            );
+        // Only a reset starts a terminated child over, but a rewind does that for a purged one.
+        let of_rewind = if is_purged { SkipReason::RunningChild } else { SkipReason::Stopped };
+        for (step, reason) in [(None, of_rewind), (number(0), SkipReason::RunningChild)] {
+            assert_eq!(partition.try_repair(step), Err(reason), "{continues_as_new} {is_purged}");
         }
         partition.propose(terminate("grandchild", None, false));
-        partition.try_repair(None).unwrap();
+        partition.try_repair(if is_purged { None } else { number(0) }).unwrap();
     }
 }
 
