@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use divan::Bencher;
-use durahub::engine::command::{CompleteActivity, CompleteTurn, Start, TaskId};
-use durahub::engine::{Command, InstanceKey, Stamp, apply, read};
+use durahub::engine::command::{COMMAND_SET, CompleteActivity, CompleteTurn, Start, TaskId};
+use durahub::engine::{Command, InstanceKey, InstanceSizes, Stamp, apply, read};
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
@@ -55,7 +55,8 @@ impl Partition {
         self.sequence += 1 << 16;
         let stamp =
             Stamp { now: self.sequence as i64, seed: self.sequence, sequence: self.sequence };
-        let applied = apply(&self.rows, stamp, stamp.now, &command.into_bytes());
+        let command = command.into_bytes(COMMAND_SET, &InstanceSizes::DEFAULT);
+        let applied = apply(&self.rows, stamp, stamp.now, &command).expect("the command is known");
         for (key, value) in applied.changes {
             match value {
                 Some(value) => self.rows.insert(key, value),

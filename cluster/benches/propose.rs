@@ -27,13 +27,19 @@ struct BoundedRows;
 impl StateMachine for BoundedRows {
     type Effect = ();
 
-    fn apply(&self, _: &dyn Rows, stamp: Stamp, _: i64, command: &Bytes) -> ApplyOutcome<()> {
+    fn apply(
+        &self,
+        _: &dyn Rows,
+        stamp: Stamp,
+        _: i64,
+        command: &Bytes,
+    ) -> std::io::Result<ApplyOutcome<()>> {
         let key = (stamp.seed % 100_000).to_be_bytes().to_vec();
-        ApplyOutcome {
+        Ok(ApplyOutcome {
             changes: Changes::from([(key, Some(command.clone()))]),
             reply: Bytes::new(),
             effects: Vec::new(),
-        }
+        })
     }
 
     fn read(&self, _: &dyn Rows, _: &Bytes) -> Option<Bytes> {

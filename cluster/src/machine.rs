@@ -13,6 +13,7 @@
 //!   rows.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
@@ -102,13 +103,16 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Applies one command. Each replica calls it once per command, in log order.
     ///
     /// `clock` is the time that the leader's clock has shown. Unlike [`Stamp::now`], it can go back.
+    ///
+    /// # Errors
+    /// If a later version has written the command. The node then stops, because the other replicas apply it.
     fn apply(
         &self,
         rows: &dyn Rows,
         stamp: Stamp,
         clock: i64,
         command: &Bytes,
-    ) -> ApplyOutcome<Self::Effect>;
+    ) -> io::Result<ApplyOutcome<Self::Effect>>;
 
     /// Answers a query on the rows, usually for another node that has no replica of the group. Only the state machine
     /// knows the format of `query` and of the answer. Returns `None` if this version does not know the query.
@@ -151,7 +155,7 @@ pub(crate) trait AppliedCommands {
         stamp: Stamp,
         clock: i64,
         command: &Bytes,
-    ) -> (Changes, Bytes);
+    ) -> io::Result<(Changes, Bytes)>;
 
     /// See [`StateMachine::is_awaited`].
     fn is_awaited(&self) -> bool;
@@ -184,10 +188,10 @@ impl<M: StateMachine> AppliedCommands for (&M, Vec<M::Effect>) {
         stamp: Stamp,
         clock: i64,
         command: &Bytes,
-    ) -> (Changes, Bytes) {
-        let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, clock, command);
+    ) -> io::Result<(Changes, Bytes)> {
+        let ApplyOutcome { changes, reply, effects } = self.0.apply(rows, stamp, clock, command)?;
         self.1.extend(effects);
-        (changes, reply)
+        Ok((changes, reply))
     }
 
     fn is_awaited(&self) -> bool {

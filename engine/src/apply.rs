@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::command::Feature;
+use super::command::{Feature, UnknownCommand};
 use super::decide::{Plan, decide, deliver};
 use super::reply::{self, CommandResult, Rejection};
 use super::state::tables::TASKS;
@@ -27,12 +27,17 @@ pub struct Applied {
 ///
 /// `clock` is the time that the leader's clock has shown, which can be earlier than that of the stamp. Invalid input must result
 /// in a rejection and never in a panic, because every replica would panic.
-pub fn apply(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Applied {
-    let Some((command, rules)) = Command::from_bytes(command) else {
-        return finish(Plan::new(view, stamp), &Err(Rejection::UnknownCommand));
+pub fn apply(
+    view: &dyn View,
+    stamp: Stamp,
+    clock: i64,
+    command: &Bytes,
+) -> Result<Applied, UnknownCommand> {
+    let Some((command, rules)) = Command::from_bytes(command)? else {
+        return Ok(finish(Plan::new(view, stamp), &Err(Rejection::UndecodableCommand)));
     };
     if freeze::is_refused(view, &command) {
-        return finish(Plan::new(view, stamp), &Err(Rejection::HubFrozen));
+        return Ok(finish(Plan::new(view, stamp), &Err(Rejection::HubFrozen)));
     }
     let uses_clock = rules.command_set >= Feature::LeaderClock.command_set();
     let clock = if uses_clock { clock } else { stamp.now };
@@ -56,7 +61,7 @@ pub fn apply(view: &dyn View, stamp: Stamp, clock: i64, command: &Bytes) -> Appl
         Event::EntityStateWritten { at, .. } => Some(Effect::EntityChanged { at: at.clone() }),
         _ => None,
     }));
-    applied
+    Ok(applied)
 }
 
 /// Panics if a command has written a record with an illegal combination of fields.

@@ -92,9 +92,9 @@ pub enum Reply {
 /// changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// This version does not know the command.
-    #[error("this version of the server does not know the command")]
-    UnknownCommand,
+    /// The command cannot be decoded, for example because its messages are nested too deeply.
+    #[error("the server cannot decode the command")]
+    UndecodableCommand,
     /// The instance does not exist.
     #[error("orchestration instance not found: {instance}")]
     NotFound {
@@ -421,7 +421,7 @@ results! {
     126 => Ok Reply::Repeated { id: instance };
     127 => Ok Reply::EventsDropped { count: count };
     130 => Ok Reply::Time { now: time };
-    3 => Err Rejection::UnknownCommand {};
+    3 => Err Rejection::UndecodableCommand {};
     4 => Err Rejection::NotFound { instance: instance };
     5 => Err Rejection::AlreadyExists { instance: instance };
     6 => Err Rejection::InvalidReusePolicy {};
@@ -473,7 +473,7 @@ mod tests {
             Ok(Reply::NotTerminated { instances: vec![instance(), "o2".to_owned()] }),
             Ok(Reply::Progress { done: true }),
             Err(Rejection::HubDeleted),
-            Err(Rejection::UnknownCommand),
+            Err(Rejection::UndecodableCommand),
             Err(Rejection::NotFound { instance: instance() }),
             Err(Rejection::AlreadyExists { instance: instance() }),
             Err(Rejection::NotFailed { instance: instance() }),

@@ -341,5 +341,5 @@ async fn submit_admitted(
 ) -> Result<CommandResult, Status> {
     let reply = partition.propose_if_admitted(command, class).await;
     let reply = reply.map_err(status::from_cluster_error)?;
-    Ok(decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand)))
+    Ok(decode_answer(reply).unwrap_or(Err(Rejection::UndecodableCommand)))
 }

@@ -28,7 +28,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> Status {
         Rejection::TooManyKeys | Rejection::KeysTooLarge => {
             return refusal_of_key(ErrorReason::NoRoomForKey.error(text));
         }
-        Rejection::UnknownCommand => ErrorReason::Internal,
+        Rejection::UndecodableCommand => ErrorReason::Internal,
         Rejection::NotFailed { .. } | Rejection::LocksLost { .. } => ErrorReason::RepairRefused,
         Rejection::EntityLocked { .. } => ErrorReason::WrongState,
         Rejection::HubFrozen => ErrorReason::HubFrozen,

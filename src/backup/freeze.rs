@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
 
-use crate::engine::command::{SetFrozen, SetHubSettings, SetRetention};
+use crate::engine::command::{COMMAND_SET, SetFrozen, SetHubSettings, SetRetention};
 use crate::engine::state::HubRecord;
-use crate::engine::{self, Command, Stamp, read};
+use crate::engine::{self, Command, InstanceSizes, Stamp, read};
 use crate::partition::state_machine::EngineView;
 
 /// Applies the commands of `durahub hub freeze` to the loaded groups. Blocks the calling thread.
@@ -23,10 +23,14 @@ pub(super) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Res
                 hubs = read::hubs(&view);
             }
             // The commands for different task hubs change different rows.
-            let commands = hubs.iter().map(|(name, hub)| command(group, name, hub).into_bytes());
-            commands
-                .flat_map(|command| engine::apply(&view, stamp, stamp.now, &command).changes)
-                .collect()
+            let changes = hubs.iter().flat_map(|(name, hub)| {
+                let command =
+                    command(group, name, hub).into_bytes(COMMAND_SET, &InstanceSizes::DEFAULT);
+                engine::apply(&view, stamp, stamp.now, &command)
+                    .expect("this version has encoded it")
+                    .changes
+            });
+            changes.collect()
         })?;
     }
     Ok(())

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use crate::engine::command::{CountInstances, IndexChildren};
 use crate::engine::{Command, View, read};
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after a failed command.
@@ -24,7 +25,7 @@ pub(super) async fn run(partition: Partition, partitions: u32) {
 }
 
 async fn scan(partition: &Partition, command: Command, is_done: fn(&dyn View) -> bool) {
-    let command = command.into_bytes();
+    let command = partition.encode_upkeep(command);
     while !partition.read_stale(|rows| is_done(&EngineView(rows))) {
         let began = Instant::now();
         let is_applied = partition.propose(command.clone()).await.is_ok();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::engine::command::CopyEndRules;
 use crate::engine::{Command, read};
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{LocalRows, Partition};
 use crate::partition::{Partitions, leads};
 
@@ -20,7 +21,7 @@ pub(crate) async fn run(metadata: Partition, partitions: Partitions) {
                 if leads(partition) && read::lacks_end_rules(&LocalRows(partition), hub, &rules) {
                     let command = Command::CopyEndRules(CopyEndRules { hub, rules: rules.clone() });
                     // After an error, the next pass or the next leader tries again.
-                    let _ = partition.propose_as_leader(command.into_bytes()).await;
+                    let _ = partition.propose_as_leader(partition.encode_upkeep(command)).await;
                 }
             }
         }

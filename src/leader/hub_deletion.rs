@@ -16,6 +16,7 @@ use crate::engine::read::{self, GetHubUsage};
 use crate::engine::state::DeletedHubRecord;
 use crate::engine::{Command, Reply, decode_answer};
 use crate::partition::reader::read;
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 use crate::partition::{Partitions, leads};
 
@@ -63,7 +64,7 @@ async fn delete_pending_hubs(metadata: &Partition, partitions: &Partitions) -> R
             delete_hub_rows(partition, &hub).await?;
         }
         let forget = Command::ForgetHub(ForgetHub { id: hub.id });
-        metadata.propose(forget.into_bytes()).await?;
+        metadata.propose(metadata.encode_upkeep(forget)).await?;
         tracing::info!(hub = hub.name, id = hub.id, "all rows of the deleted task hub are deleted");
     }
     Ok(())
@@ -76,7 +77,8 @@ async fn delete_hub_rows(partition: &Partition, deleted: &DeletedHubRecord) -> R
         let started = Instant::now();
         let had_instances = read(partition, GetHubUsage { hub }).await?.has_instances;
         let command = Command::ClearHub(ClearHub { hub });
-        let reply = partition.propose_if_admitted(command.into_bytes(), Deletion).await?;
+        let reply =
+            partition.propose_if_admitted(partition.encode_upkeep(command), Deletion).await?;
         match decode_answer(reply) {
             Some(Ok(Reply::Progress { done: true })) => return Ok(()),
             Some(Ok(Reply::Progress { done: false })) => {}

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use crate::engine::command::IndexTerms;
 use crate::engine::{Command, read};
 use crate::partition::Partitions;
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 use crate::telemetry::metrics::SEARCH_INDEX;
 
@@ -33,7 +34,7 @@ pub(crate) fn update_gauge(partitions: &Partitions) {
 
 /// Returns when the index is complete.
 pub(super) async fn run(partition: Partition) {
-    let command = Command::IndexTerms(IndexTerms {}).into_bytes();
+    let command = partition.encode_upkeep(Command::IndexTerms(IndexTerms {}));
     let mut next_report = Instant::now() + FIRST_REPORT;
     let mut has_reported = false;
     while let percent @ ..100 = percent(&partition).unwrap_or(0) {

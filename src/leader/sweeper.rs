@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::engine::command::Sweep;
 use crate::engine::{Command, read};
+use crate::partition::state_machine::VersionGate as _;
 use crate::partition::state_machine::{EngineView, Partition};
 
 /// Pause after an error, and maximum pause after a command.
@@ -26,7 +27,7 @@ pub(crate) async fn run(partition: Partition, new_tombstone: Arc<Notify>) {
     loop {
         while partition.read_stale(|rows| read::sweep_due(&EngineView(rows))) {
             let began = Instant::now();
-            let command = Command::Sweep(Sweep {}).into_bytes();
+            let command = partition.encode_upkeep(Command::Sweep(Sweep {}));
             if let Err(error) = partition.propose_if_admitted(command, Deletion).await {
                 let partition = partition.id();
                 tracing::debug!(

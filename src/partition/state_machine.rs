@@ -4,6 +4,7 @@
 //! partition to a listener.
 
 use std::fmt::{self, Write as _};
+use std::io;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -28,6 +29,11 @@ pub(crate) trait VersionGate {
 
     /// Encodes a command with the newest behaviour that all nodes know.
     fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes;
+
+    /// The same for a command that adds nothing to an instance, such as a deletion.
+    fn encode_upkeep(&self, command: Command) -> Bytes {
+        self.encode(command, &InstanceSizes::DEFAULT)
+    }
 }
 
 impl VersionGate for Partition {
@@ -42,7 +48,7 @@ impl VersionGate for Partition {
     }
 
     fn encode(&self, command: Command, limits: &InstanceSizes) -> Bytes {
-        command.into_bytes_for(self.common_command_set(), limits)
+        command.into_bytes(self.common_command_set(), limits)
     }
 }
 
@@ -73,13 +79,18 @@ impl StateMachine for EngineStateMachine {
         stamp: Stamp,
         clock: i64,
         command: &Bytes,
-    ) -> ApplyOutcome<Effect> {
+    ) -> io::Result<ApplyOutcome<Effect>> {
         let stamp = engine::Stamp { now: stamp.now, seed: stamp.seed, sequence: stamp.sequence };
-        let applied = engine::apply(&EngineView(rows), stamp, clock, command);
+        let applied =
+            engine::apply(&EngineView(rows), stamp, clock, command).map_err(io::Error::other)?;
         for event in &applied.events {
             tracing::trace!(event = %event_name(event), sequence = stamp.sequence, "applied");
         }
-        ApplyOutcome { changes: applied.changes, reply: applied.reply, effects: applied.effects }
+        Ok(ApplyOutcome {
+            changes: applied.changes,
+            reply: applied.reply,
+            effects: applied.effects,
+        })
     }
 
     fn read(&self, rows: &dyn Rows, query: &Bytes) -> Option<Bytes> {

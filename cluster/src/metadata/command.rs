@@ -5,6 +5,8 @@
 //! by a hash of their rows. During an upgrade, replicas run different versions. If the versions had different texts, a
 //! correct replica would be stopped as faulty.
 
+use std::io;
+
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
@@ -107,12 +109,18 @@ pub(crate) fn is_hash_point(command: &Bytes) -> bool {
 }
 
 /// Applies an encoded command. Returns the changed rows and the encoded [`MetadataReply`].
-pub(crate) fn apply(rows: &dyn Rows, command: &Bytes) -> (Changes, Bytes) {
-    let command = CommandRecord::decode(command.clone()).ok().and_then(|record| record.command);
+///
+/// # Errors
+/// If a later version has written the command. The node then stops, because the other replicas apply it.
+pub(crate) fn apply(rows: &dyn Rows, command: &Bytes) -> io::Result<(Changes, Bytes)> {
     let mut changes = Changes::new();
-    let result = match command {
-        Some(command) => decide(rows, command, &mut changes),
-        None => Err("this version does not know the command".into()),
+    let result = match CommandRecord::decode(command.clone()).map(|record| record.command) {
+        Ok(Some(command)) => decide(rows, command, &mut changes),
+        Ok(None) => {
+            let text = "a later version of Durahub has written a command for the cluster; start the later version again";
+            return Err(io::Error::other(text));
+        }
+        Err(_) => Err("the command cannot be decoded".into()),
     };
     let answer = match result {
         Ok(node) => MetadataReply { node, refused: String::new() },
@@ -121,7 +129,7 @@ pub(crate) fn apply(rows: &dyn Rows, command: &Bytes) -> (Changes, Bytes) {
             MetadataReply { node: 0, refused }
         }
     };
-    (changes, Bytes::from(answer.encode_to_vec()))
+    Ok((changes, Bytes::from(answer.encode_to_vec())))
 }
 
 fn decide(rows: &dyn Rows, command: MetadataCommand, changes: &mut Changes) -> Result<u64, String> {
@@ -284,7 +292,7 @@ mod tests {
         }
 
         fn apply(&mut self, command: MetadataCommand) -> MetadataReply {
-            let (changes, answer) = apply(&self.0, &CommandRecord::encode(command));
+            let (changes, answer) = apply(&self.0, &CommandRecord::encode(command)).unwrap();
             for (key, value) in changes {
                 assert_eq!(key[0], super::super::RESERVED);
                 match value {

@@ -53,7 +53,7 @@ impl Applier {
             }
             EntryPayload::Normal(proposal) => {
                 let batch = Batch::read(proposal.0)?;
-                replies = self.apply_batch(entry.log_id.index(), &batch, overlay, commands);
+                replies = self.apply_batch(entry.log_id.index(), &batch, overlay, commands)?;
             }
         }
         self.applied.last = Some(entry.log_id);
@@ -66,7 +66,7 @@ impl Applier {
         batch: &Batch,
         overlay: &mut Overlay<'_>,
         commands: &mut dyn AppliedCommands,
-    ) -> Vec<Bytes> {
+    ) -> io::Result<Vec<Bytes>> {
         let mut replies = Vec::with_capacity(batch.commands.len());
         for (position, command) in batch.commands.iter().enumerate() {
             let stamp = batch.stamp(index, position, self.applied.time);
@@ -85,7 +85,7 @@ impl Applier {
                 continue;
             }
             let reply = if batch.system {
-                let (changes, reply) = metadata::command::apply(&*overlay, command);
+                let (changes, reply) = metadata::command::apply(&*overlay, command)?;
                 self.chain.add(&changes);
                 overlay.extend(changes);
                 if metadata::command::is_hash_point(command) {
@@ -94,7 +94,7 @@ impl Applier {
                 self.cluster_command_applied = true;
                 reply
             } else {
-                let (changes, reply) = commands.apply(&*overlay, stamp, batch.now, command);
+                let (changes, reply) = commands.apply(&*overlay, stamp, batch.now, command)?;
                 self.chain.add(&changes);
                 overlay.extend(changes);
                 reply
@@ -110,6 +110,6 @@ impl Applier {
             self.chain.add(&changes);
             overlay.extend(changes);
         }
-        replies
+        Ok(replies)
     }
 }

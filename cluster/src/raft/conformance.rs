@@ -23,8 +23,14 @@ struct NoOpMachine;
 impl StateMachine for NoOpMachine {
     type Effect = ();
 
-    fn apply(&self, _: &dyn Rows, _: Stamp, _: i64, command: &bytes::Bytes) -> ApplyOutcome<()> {
-        ApplyOutcome { changes: Changes::new(), reply: command.clone(), effects: Vec::new() }
+    fn apply(
+        &self,
+        _: &dyn Rows,
+        _: Stamp,
+        _: i64,
+        command: &bytes::Bytes,
+    ) -> std::io::Result<ApplyOutcome<()>> {
+        Ok(ApplyOutcome { changes: Changes::new(), reply: command.clone(), effects: Vec::new() })
     }
 
     fn read(&self, _: &dyn Rows, _: &bytes::Bytes) -> Option<bytes::Bytes> {

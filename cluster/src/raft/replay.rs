@@ -52,7 +52,12 @@ impl ReplayedGroup {
                     }
                     if !entry.batch.is_empty() {
                         let batch = Batch::read(entry.batch.clone())?;
-                        self.applier.apply_batch(entry.index, &batch, &mut overlay, &mut *commands);
+                        self.applier.apply_batch(
+                            entry.index,
+                            &batch,
+                            &mut overlay,
+                            &mut *commands,
+                        )?;
                     }
                 }
                 Ok(overlay.into_changes())

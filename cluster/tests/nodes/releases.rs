@@ -29,7 +29,7 @@ impl<const NUMBER: u32> StateMachine for Release<NUMBER> {
         stamp: Stamp,
         clock: i64,
         command: &Bytes,
-    ) -> ApplyOutcome<String> {
+    ) -> std::io::Result<ApplyOutcome<String>> {
         Counters::default().apply(rows, stamp, clock, command)
     }
 

@@ -35,7 +35,7 @@ features! {
     Repairs = 7;
     /// The command [`HoldTurn`](super::HoldTurn), and the filter for held orchestrations.
     Hold = 7;
-    /// A command carries the command set that all nodes know ([`Command::into_bytes_for`](super::Command::into_bytes_for)).
+    /// A command carries the command set that all nodes know ([`Command::into_bytes`](super::Command::into_bytes)).
     StatedCommandSet = 9;
     /// The turn of a termination starts nothing, and no failure replaces a termination.
     FinalTerminations = 9;

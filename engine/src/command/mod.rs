@@ -117,7 +117,7 @@ pub enum Command {
     /// Deletes delivered messages from the outbox.
     #[prost(message, tag = "13")]
     TruncateOutbox(TruncateOutbox),
-    /// Rewinds a failed orchestration while a node does not know [`Repair`].
+    /// The rewind of releases without [`Repair`]. Only their logs have it.
     #[prost(message, tag = "14")]
     Rewind(Rewind),
     /// Restarts an orchestration after its end. The instance id stays the same.
@@ -263,35 +263,47 @@ pub enum Command {
 }
 
 impl Command {
-    /// Encodes the command for the log, with the default limits.
-    pub fn into_bytes(self) -> Bytes {
-        self.into_bytes_with_limits(&InstanceSizes::DEFAULT)
-    }
-
-    /// Encodes the command for the log, together with the instance limits that apply to it.
-    pub fn into_bytes_with_limits(self, limits: &InstanceSizes) -> Bytes {
-        self.into_bytes_for(0, limits)
-    }
-
-    /// Like [`Command::into_bytes_with_limits`], for a cluster whose nodes all know `command_set`. The engine applies the
-    /// command with the behaviour of this command set, also in later versions.
-    pub fn into_bytes_for(self, command_set: u32, limits: &InstanceSizes) -> Bytes {
+    /// Encodes the command for the log of a cluster whose nodes all know `command_set`. The engine applies the command with the
+    /// behaviour of this command set and with these limits, also in later versions.
+    pub fn into_bytes(self, command_set: u32, limits: &InstanceSizes) -> Bytes {
         let limits = Some(*limits).filter(|limits| *limits != InstanceSizes::DEFAULT);
         Envelope { version: VERSION, command: Some(self), limits, command_set }
             .encode_to_vec()
             .into()
     }
 
-    /// Decodes a command from the log. Returns `None` if this version does not know the command.
-    pub(crate) fn from_bytes(bytes: &Bytes) -> Option<(Command, CommandRules)> {
-        let Envelope { version, command, limits, command_set } =
-            Envelope::decode(bytes.clone()).ok()?;
-        let limits = limits.unwrap_or(InstanceSizes::DEFAULT);
-        if version != VERSION {
-            return None;
-        }
-        Some((command?, CommandRules { limits, command_set }))
+    /// Decodes a command from the log. Returns `None` if no version could, for example because it is nested too deeply.
+    pub(crate) fn from_bytes(
+        bytes: &Bytes,
+    ) -> Result<Option<(Command, CommandRules)>, UnknownCommand> {
+        let Ok(Envelope { version, command, limits, command_set }) =
+            Envelope::decode(bytes.clone())
+        else {
+            return Ok(None);
+        };
+        let rules = CommandRules { limits: limits.unwrap_or(InstanceSizes::DEFAULT), command_set };
+        let known = command
+            .filter(|it| version == VERSION && command_set <= COMMAND_SET && it.is_complete());
+        known.map(|command| Some((command, rules))).ok_or(UnknownCommand { command_set })
     }
+
+    /// The decoder leaves out an inner command that it does not know.
+    fn is_complete(&self) -> bool {
+        match self {
+            Command::Keyed(keyed) => keyed.change.as_ref().is_some_and(Command::is_complete),
+            _ => true,
+        }
+    }
+}
+
+/// A later version has written this command. The node must stop, because the other replicas apply it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a later version of Durahub has written a command of set {command_set}, and this version knows the sets up to {COMMAND_SET}; \
+     start the later version again"
+)]
+pub struct UnknownCommand {
+    command_set: u32,
 }
 
 /// The settings with which the engine applies one command.

@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
         self.changed_cancels.extend(next.changed_cancels);
     }
 
-    /// Whether the command has a behaviour that the last release lacks. For older features, see [`Plan::predates`].
+    /// Whether the command has a feature. It lacks one only during an upgrade, or in the log of an older release.
     pub(crate) fn has(&self, feature: Feature) -> bool {
         self.command_set >= feature.command_set()
     }
@@ -216,7 +216,7 @@ impl<'a> Plan<'a> {
 
     /// Adds to the size of the external events of a generation, which decides when its backlog begins.
     fn count_event_bytes(&self, record: &mut InstanceRecord, bytes: u64) {
-        if self.predates(Feature::Backlogs) && record.events().backlog().is_none() {
+        if !self.has(Feature::Backlogs) && record.events().backlog().is_none() {
             return;
         }
         record.events_mut().count_bytes(bytes);

@@ -15,7 +15,7 @@ impl Plan<'_> {
 
     /// Whether an orchestration is a handler that undoes, or a descendant of one. False before [`Feature::Waivers`].
     pub(crate) fn is_compensation(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        !self.predates(Feature::Waivers) && read::is_compensation(self.view, at.hub, record)
+        self.has(Feature::Waivers) && read::is_compensation(self.view, at.hub, record)
     }
 }
 

@@ -237,7 +237,14 @@ mod tests {
     fn run(rows: &mut BTreeMap<Vec<u8>, Bytes>, command: Command, sequence: u64) -> (usize, usize) {
         let stamp = Stamp { now: sequence as i64, seed: sequence, sequence: sequence << 16 };
         let counted = CountedRows::new(rows);
-        let changes = apply(&counted, stamp, stamp.now, &command.into_bytes()).changes;
+        let changes = apply(
+            &counted,
+            stamp,
+            stamp.now,
+            &command.into_bytes(0, &crate::InstanceSizes::DEFAULT),
+        )
+        .unwrap()
+        .changes;
         let (reads, written) = (counted.reads(), changes.len());
         for (key, value) in changes {
             match value {

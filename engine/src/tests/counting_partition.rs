@@ -47,7 +47,11 @@ impl CountingPartition {
         self.commands += 1;
         let sequence = self.commands << 16;
         let stamp = Stamp { now: self.commands as i64, seed: sequence, sequence };
-        let (outcome, _) = apply_command(&mut self.rows, stamp, &command.into_bytes());
+        let (outcome, _) = apply_command(
+            &mut self.rows,
+            stamp,
+            &command.into_bytes(0, &crate::InstanceSizes::DEFAULT),
+        );
         (outcome.result, outcome.changed_rows)
     }
 
@@ -94,7 +98,7 @@ pub(crate) fn deliver_message(rows: &mut Rows, number: u64, to: &str, body: Mess
     let message = Delivery::new(position, message.encode_to_vec().into());
     let deliver = Command::Deliver(Deliver { from: 9, messages: vec![message] });
     let stamp = Stamp { now: number as i64 * SECOND, seed: number, sequence: number << 16 };
-    apply_command(rows, stamp, &deliver.into_bytes());
+    apply_command(rows, stamp, &deliver.into_bytes(0, &crate::InstanceSizes::DEFAULT));
 }
 
 /// The rows of a partition, with a counter of the rows that the engine has read.

@@ -48,7 +48,7 @@ impl Outcome {
 
 /// Applies an encoded command and writes its changes to the rows.
 pub(crate) fn apply_command(rows: &mut Rows, stamp: Stamp, command: &Bytes) -> (Outcome, Changes) {
-    let applied = apply(rows, stamp, stamp.now, command);
+    let applied = apply(rows, stamp, stamp.now, command).expect("the command is known");
     write(rows, &applied.changes);
     let outcome = Outcome {
         result: decode_answer(applied.reply).expect("the reply of a command decodes"),
@@ -136,7 +136,7 @@ impl Default for TestPartition {
 
 impl TestPartition {
     pub(crate) fn propose(&mut self, command: Command) -> Outcome {
-        self.apply(command.into_bytes_for(self.command_set, &self.limits), None)
+        self.apply(command.into_bytes(self.command_set, &self.limits), None)
     }
 
     /// Applies an encoded command. If `seed` is `None`, the sequence number of the command serves as the seed.

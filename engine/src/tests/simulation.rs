@@ -146,10 +146,8 @@ impl<S> Simulation<S> {
         if self.command_set > 0 && this.log.len() == 20 * partition as usize {
             this.propose(Command::IndexTerms(IndexTerms {}));
         }
-        let outcome = this.apply(
-            command.into_bytes_for(self.command_set, &this.limits),
-            Some(self.random.next()),
-        );
+        let outcome = this
+            .apply(command.into_bytes(self.command_set, &this.limits), Some(self.random.next()));
         if let (Some(hashes), Some((_, _, changes))) = (&mut self.hashes, this.log.last()) {
             hashes.add(&outcome, changes);
         }

@@ -19,8 +19,8 @@ impl Partition {
     fn apply(&mut self, clock: i64, command_set: u32, command: Command) {
         self.stamp =
             Stamp { now: self.stamp.now.max(clock), seed: 0, sequence: self.stamp.sequence + 1 };
-        let command = command.into_bytes_for(command_set, &InstanceSizes::DEFAULT);
-        let applied = apply(&self.rows, self.stamp, clock, &command);
+        let command = command.into_bytes(command_set, &InstanceSizes::DEFAULT);
+        let applied = apply(&self.rows, self.stamp, clock, &command).unwrap();
         write(&mut self.rows, &applied.changes);
     }
 

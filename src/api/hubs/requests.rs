@@ -18,6 +18,7 @@ use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
 use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::InstancePolicy;
 use crate::policy::handlers::is_handler;
 use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
@@ -59,7 +60,7 @@ impl Api {
             return Ok(hub.id);
         }
         let command = CreateHub { settings: hub_settings::initial(), ..command };
-        let command = Command::CreateHub(command).into_bytes();
+        let command = self.0.metadata.encode_upkeep(Command::CreateHub(command));
         match propose_admitted(&self.0.metadata, command, class).await? {
             Reply::Hub { id } => {
                 if recreate {
@@ -89,8 +90,12 @@ impl Api {
                 self.0.metadata.read(|rows| read::deleted_hubs(&EngineView(rows))).await?;
             let proposals =
                 deleted.iter().filter(|hub| hub.name.eq_ignore_ascii_case(name)).flat_map(|hub| {
-                    let command = Command::ClearHub(ClearHub { hub: hub.id }).into_bytes();
-                    self.0.partitions.all().iter().map(move |it| it.propose(command.clone()))
+                    let command = Command::ClearHub(ClearHub { hub: hub.id });
+                    self.0
+                        .partitions
+                        .all()
+                        .iter()
+                        .map(move |it| it.propose(it.encode_upkeep(command.clone())))
                 });
             try_join_all(proposals).await
         };

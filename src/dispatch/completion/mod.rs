@@ -646,7 +646,7 @@ impl CompletionHandler {
                 None => partition.propose_as_leader(command).await,
             };
             let reason = match reply.map(answer_in) {
-                Ok(Err(Rejection::UnknownCommand)) => {
+                Ok(Err(Rejection::UndecodableCommand)) => {
                     "the server cannot store the result, because its messages are nested too deeply"
                         .to_owned()
                 }
@@ -710,5 +710,5 @@ impl CompletionHandler {
 }
 
 fn answer_in(reply: Bytes) -> CommandResult {
-    decode_answer(reply).unwrap_or(Err(Rejection::UnknownCommand))
+    decode_answer(reply).unwrap_or(Err(Rejection::UndecodableCommand))
 }

@@ -8,7 +8,7 @@ use durahub_cluster::GroupId;
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 
-use super::test_node::{next, open_stream, policy, start, start_dispatch};
+use super::test_node::{encoded, next, open_stream, policy, start, start_dispatch};
 use crate::clock::Clock;
 use crate::dispatch::Dispatch;
 use crate::engine::command::{
@@ -74,7 +74,7 @@ async fn all_rows_of_a_purged_instance_are_deleted() {
     run(&dispatch, tasks.chain([end()]).collect()).await;
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: 1, targets, ..Default::default() });
-    dispatch.partitions.of(1, "a").propose(purge.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(purge)).await.expect("commits");
     assert!(read_rows(&dispatch, read::sweep_due), "the command leaves some rows for the sweeper");
     until("the sweeper has deleted all rows", async || !read_rows(&dispatch, read::sweep_due))
         .await;
@@ -91,7 +91,7 @@ async fn a_deleted_hub_leaves_no_queue_behind() {
     let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
     let clear = Command::ClearHub(ClearHub { hub: 1 });
-    dispatch.partitions.of(1, "a").propose(clear.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(clear)).await.expect("commits");
     until("the queue of the task hub is removed", async || dispatch.queues.hub_ids().is_empty())
         .await;
 
@@ -115,7 +115,7 @@ async fn terminate(dispatch: &Dispatch) {
         ..Default::default()
     };
     let terminate = Command::Terminate(Terminate { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(terminate.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(terminate)).await.expect("commits");
 }
 
 /// A client can reuse an instance id after the leader has decided to terminate the earlier orchestration.
@@ -132,7 +132,7 @@ async fn a_forced_termination_of_another_generation_has_no_effect() {
             reason: None,
             generation: Some(generation),
         };
-        let command = Command::ForceTerminate(force).into_bytes();
+        let command = encoded(Command::ForceTerminate(force));
         dispatch.partitions.of(1, "a").propose(command).await.expect("commits");
         assert_eq!(head().is_some_and(|head| head.is_terminal()), generation == current);
     }
@@ -158,7 +158,7 @@ async fn a_termination_takes_effect_even_if_the_worker_returns_no_action() {
     run(&dispatch, Vec::new()).await;
     let request = wire::SuspendRequest { instance_id: "a".into(), reason: None };
     let suspend = Command::Suspend(Suspend { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(suspend.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(suspend)).await.expect("commits");
     terminate(&dispatch).await;
     let mut stream = open_stream(&dispatch);
     let response = wire::OrchestratorResponse {
@@ -189,7 +189,7 @@ async fn a_termination_does_not_need_a_free_worker() {
         wire::RaiseEventRequest { instance_id: instance_id(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request: raised });
     let partition = dispatch.partitions.of(1, "a");
-    partition.propose(raise.into_bytes()).await.expect("commits");
+    partition.propose(encoded(raise)).await.expect("commits");
     let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
 
@@ -222,7 +222,7 @@ async fn retention_waits_until_an_instance_is_due() {
     let metadata = node.group(GroupId::METADATA).clone();
     let create =
         Command::CreateHub(CreateHub { name: "h".into(), recreate: false, ..Default::default() });
-    metadata.propose(create.into_bytes()).await.expect("commits");
+    metadata.propose(encoded(create)).await.expect("commits");
     let minute = Duration::from_secs(60);
     let policy = PolicyHandle::new(policy());
     let clock = Clock::system();

@@ -10,7 +10,7 @@ use durahub_proto::wire::OrchestrationStatus::{
 };
 use futures::future::FutureExt as _;
 
-use super::test_node::{next, open_stream, response, start, start_dispatch, turns};
+use super::test_node::{encoded, next, open_stream, response, start, start_dispatch, turns};
 use super::workers::{lease_next_item, work};
 use super::*;
 use crate::dispatch::queue::TransferredLease;
@@ -284,7 +284,7 @@ async fn raise_event(dispatch: &Dispatch) {
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(raise.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
 }
 
 #[tokio::test]
@@ -407,10 +407,11 @@ async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
         }),
         ..Default::default()
     };
-    let mut replace = Box::pin(
-        partition
-            .propose(Command::Start(Start { hub: 1, request, ..Default::default() }).into_bytes()),
-    );
+    let mut replace = Box::pin(partition.propose(encoded(Command::Start(Start {
+        hub: 1,
+        request,
+        ..Default::default()
+    }))));
     let mut complete = Box::pin(dispatch.leader_client.complete_turn(1, response(&item), ()));
     assert!(
         futures::poll!(&mut replace).is_pending() && futures::poll!(&mut complete).is_pending()

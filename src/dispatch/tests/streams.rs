@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use tokio::task::JoinHandle;
 
 use super::class;
-use super::test_node::{next, response, start, start_dispatch, turns};
+use super::test_node::{encoded, next, response, start, start_dispatch, turns};
 use crate::dispatch::queue::WorkKey;
 use crate::dispatch::{Dispatch, StreamRequest, WorkerStream};
 use crate::wait::until;
@@ -140,7 +140,7 @@ async fn a_draining_gateway_waits_for_items_of_other_leaders() {
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise =
         crate::engine::Command::RaiseEvent(crate::engine::command::RaiseEvent { hub: 1, request });
-    leader.partitions.of(1, "a").propose(raise.into_bytes()).await.expect("commits");
+    leader.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
     until("the next turn is ready", async || turns(&leader) == (1, 0)).await;
     let mut other_stream = worker(&leader, 1);
     assert!(next(&mut other_stream).await.request.is_some());

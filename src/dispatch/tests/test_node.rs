@@ -92,7 +92,7 @@ pub(crate) async fn start(dispatch: &Dispatch) {
         ..Default::default()
     };
     let start = Command::Start(command::Start { hub: 1, request, ..Default::default() });
-    dispatch.partitions.of(1, "a").propose(start.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(start)).await.expect("commits");
 }
 
 pub(crate) async fn next(stream: &mut WorkerStream) -> wire::WorkItem {
@@ -142,7 +142,7 @@ async fn a_cancelled_call_leaves_no_lease() {
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(command::RaiseEvent { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(raise.into_bytes()).await.expect("commits");
+    dispatch.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
     let mut events = 0;
     while events < 4 {
         let item = next(&mut stream).await;
@@ -284,7 +284,7 @@ async fn an_event_that_arrives_during_a_speculative_turn_gets_the_next_turn() {
     let completion_token = next(&mut stream).await.completion_token;
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
-    let event = Command::RaiseEvent(command::RaiseEvent { hub: 1, request }).into_bytes();
+    let event = encoded(Command::RaiseEvent(command::RaiseEvent { hub: 1, request }));
     dispatch.partitions.of(1, "a").propose(event).await.expect("is OK");
     let response = wire::OrchestratorResponse { completion_token, ..Default::default() };
     dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
@@ -294,4 +294,8 @@ async fn an_event_that_arrives_during_a_speculative_turn_gets_the_next_turn() {
     };
     assert_eq!(turn.new_events.len(), 2, "orchestratorStarted and the raised event");
     node.stop().await;
+}
+
+pub(super) fn encoded(command: Command) -> bytes::Bytes {
+    command.into_bytes(command::COMMAND_SET, &engine::InstanceSizes::DEFAULT)
 }

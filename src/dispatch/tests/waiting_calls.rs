@@ -11,7 +11,7 @@ use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use prost::Message as _;
 use tokio::task::JoinHandle;
 
-use super::test_node::{next, start, start_dispatch};
+use super::test_node::{encoded, next, start, start_dispatch};
 use crate::dispatch::{Dispatch, StreamRequest};
 use crate::engine::InstanceKey;
 use crate::engine::command::{Command, Purge, PurgeTarget};
@@ -72,7 +72,7 @@ async fn a_wait_ends_when_the_instance_completes_or_is_deleted() {
 
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: 1, targets, ..Default::default() });
-    leader.partitions.of(1, "a").propose(purge.into_bytes()).await.expect("commits");
+    leader.partitions.of(1, "a").propose(encoded(purge)).await.expect("commits");
     // The instance was deleted. If a caller has seen the instance before, its wait ends at once. Otherwise the call
     // waits until the instance is created.
     expect_news(wait(&leader, true, true)).await;

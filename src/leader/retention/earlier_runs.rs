@@ -9,6 +9,7 @@ use crate::engine::command::ExpireRuns;
 use crate::engine::{Command, Reply, decode_answer, read};
 use crate::partition::leads;
 use crate::partition::state_machine::Partition;
+use crate::partition::state_machine::VersionGate as _;
 
 impl RetentionTask {
     /// Returns the end of the oldest run that remains.
@@ -20,8 +21,8 @@ impl RetentionTask {
         pace: &mut Pace,
     ) -> Result<Option<i64>, Error> {
         let Rule { hub, status, .. } = rule;
-        let command = Command::ExpireRuns(ExpireRuns { hub, status: status.into(), ended_before })
-            .into_bytes();
+        let command = Command::ExpireRuns(ExpireRuns { hub, status: status.into(), ended_before });
+        let command = partition.encode_upkeep(command);
         loop {
             let oldest =
                 read_local(partition, move |view| read::oldest_run(view, hub, status)).await?;

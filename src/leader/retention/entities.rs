@@ -17,6 +17,7 @@ use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, View, decode_answer};
 use crate::partition::leads;
 use crate::partition::state_machine::Partition;
+use crate::partition::state_machine::VersionGate as _;
 use crate::policy::idle_entities::IdleRules;
 
 /// Number of index rows that one read covers.
@@ -147,7 +148,10 @@ impl Expiry<'_> {
             read_local(partition, move |view| idle_and_needed(view, hub, &ids, idle_since)).await?;
         let proposals = idle.chunks(STEP).map(|ids| {
             let command = ExpireEntities { hub, instances: ids.to_vec(), idle_since };
-            partition.propose_if_admitted(Command::ExpireEntities(command).into_bytes(), Deletion)
+            partition.propose_if_admitted(
+                partition.encode_upkeep(Command::ExpireEntities(command)),
+                Deletion,
+            )
         });
         let mut deleted = 0;
         for reply in futures::future::try_join_all(proposals).await? {

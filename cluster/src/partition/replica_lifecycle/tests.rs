@@ -34,10 +34,16 @@ struct Echo;
 impl StateMachine for Echo {
     type Effect = ();
 
-    fn apply(&self, _: &dyn Rows, stamp: Stamp, _: i64, command: &Bytes) -> ApplyOutcome<()> {
+    fn apply(
+        &self,
+        _: &dyn Rows,
+        stamp: Stamp,
+        _: i64,
+        command: &Bytes,
+    ) -> std::io::Result<ApplyOutcome<()>> {
         let key = stamp.sequence.to_be_bytes().to_vec();
         let changes = Changes::from([(key, Some(command.clone()))]);
-        ApplyOutcome { changes, reply: command.clone(), effects: Vec::new() }
+        Ok(ApplyOutcome { changes, reply: command.clone(), effects: Vec::new() })
     }
 
     fn read(&self, rows: &dyn Rows, _: &Bytes) -> Option<Bytes> {

@@ -44,7 +44,7 @@ impl StateMachine for Counters {
         stamp: Stamp,
         _: i64,
         command: &Bytes,
-    ) -> ApplyOutcome<String> {
+    ) -> std::io::Result<ApplyOutcome<String>> {
         let command = text(command);
         let words: Vec<&str> = command.split(' ').collect();
         let mut changes = Changes::new();
@@ -77,11 +77,11 @@ impl StateMachine for Counters {
             ["stamp"] => format!("{} {} {}", stamp.now, stamp.seed, stamp.sequence),
             _ => format!("unknown command {command}"),
         };
-        ApplyOutcome {
+        Ok(ApplyOutcome {
             changes,
             reply: Bytes::from(reply.clone()),
             effects: vec![format!("{} => {reply}", words[0])],
-        }
+        })
     }
 
     /// A query is the key of a row, and the answer is the value of this row. An empty query is invalid.

@@ -34,7 +34,7 @@ pub(crate) fn cancel(plan: &mut Plan<'_>, command: Cancel) -> CommandResult {
     let mut record = plan.existing(&at)?;
     let until = plan.clock.saturating_add(grace);
     let request = CancelRequest { reason, until, ..Default::default() };
-    if !plan.predates(Feature::LateRequests)
+    if plan.has(Feature::LateRequests)
         && record.is_stopped_by_failure()
         && !plan.needs_handler_after_failure(&at, &record)
     {
@@ -114,8 +114,8 @@ impl Plan<'_> {
         request: CancelRequest,
         end: Option<PostponedEnd>,
     ) {
-        let mut receipt = (record.cancel().is_none() && !self.predates(Feature::AllDescendants))
-            .then(|| Receipt {
+        let mut receipt =
+            (record.cancel().is_none() && self.has(Feature::AllDescendants)).then(|| Receipt {
                 instance: at.instance.clone(),
                 generation: record.generation(),
                 ..Default::default()
@@ -168,7 +168,7 @@ impl Plan<'_> {
         for (item, child) in &mut children {
             if let Some(message) = &mut child.deferred {
                 message.need = Some(ChildNeed::AnyResult.into());
-                if !self.predates(Feature::RepairTurns) {
+                if self.has(Feature::RepairTurns) {
                     message.drop_plan();
                 }
                 self.continue_child(item.clone(), child.clone());
@@ -220,7 +220,7 @@ impl Plan<'_> {
         let awaits_ancestor = !record.undone_with().is_empty()
             && record.requested_cancel().is_some_and(|it| it.request.follows_failure);
         let is_repeated =
-            (record.is_being_terminated() || awaits_ancestor) && !self.predates(Feature::Waivers);
+            (record.is_being_terminated() || awaits_ancestor) && self.has(Feature::Waivers);
         match record.open_cancel().filter(|it| it.has_no_time_limit) {
             Some(cancel) => {
                 cancel.open_children = 0;

@@ -101,7 +101,7 @@ impl TurnCommit {
         if let (Some(handler), _) = plan.start_handler(&at, &record, end) {
             record.begin_compensating(handler);
         }
-        if !plan.predates(Feature::LateRequests) {
+        if plan.has(Feature::LateRequests) {
             record.kept_mut().compensation_began();
         }
         plan.write_with_new_end(&at, record);

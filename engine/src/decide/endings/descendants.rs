@@ -117,7 +117,7 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         of_last_turn: usize,
     ) {
-        if self.predates(Feature::AllDescendants) && record.earlier_children().is_none() {
+        if !self.has(Feature::AllDescendants) && record.earlier_children().is_none() {
             return;
         }
         let mut open = of_last_turn as u32;

@@ -33,7 +33,7 @@ impl Plan<'_> {
         let (on_cancel, on_failure) =
             (with_prefix(EndRules::ON_CANCEL), with_prefix(EndRules::ON_FAILURE));
         let compensation = with_prefix(EndRules::UNDOES).into_keys().collect();
-        let remembers = !self.predates(Feature::Compensations);
+        let remembers = self.has(Feature::Compensations);
         self.change_end_rules(hub.id, |old| {
             let mut rules = EndRules { on_cancel, on_failure, compensation, ..old.clone() };
             for name in old.handlers() {

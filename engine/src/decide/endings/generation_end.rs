@@ -166,7 +166,7 @@ impl Plan<'_> {
                     Some(OrchestrationStatus::Terminated),
                 );
                 self.report_handler_status(at, record, OrchestrationStatus::Terminated);
-                if self.predates(Feature::Families) {
+                if !self.has(Feature::Families) {
                     // The parent was not told.
                 } else if let Some(parent) = record.parent() {
                     let text =

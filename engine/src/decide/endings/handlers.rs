@@ -90,9 +90,9 @@ impl Plan<'_> {
     }
 
     fn report(&self, history: &History, record: &InstanceRecord) -> Report {
-        let omits_unstarted = !self.predates(Feature::UnstartedChildren);
+        let omits_unstarted = self.has(Feature::UnstartedChildren);
         let mut report = report::collect(history, record, omits_unstarted);
-        if !self.predates(Feature::AllDescendants) || record.phase().is_being_undone() {
+        if self.has(Feature::AllDescendants) || record.phase().is_being_undone() {
             report.count_unreported(history, record, omits_unstarted);
         }
         report
@@ -111,8 +111,7 @@ impl Plan<'_> {
             return None;
         }
         // The parent must hear of an unfinished compensation, even if its rule was removed meanwhile.
-        let is_due =
-            !self.predates(Feature::AwaitedCompensations) && record.due_handler().is_some();
+        let is_due = self.has(Feature::AwaitedCompensations) && record.due_handler().is_some();
         END_RULES
             .get(self.view, at.hub)
             .filter(|it| is_due || it.on_cancel.len() + it.on_failure.len() > 0)
@@ -153,7 +152,7 @@ impl Plan<'_> {
         tags: &BTreeMap<String, String>,
     ) -> Option<String> {
         let instance = tags.get(HANDLER_TAG)?;
-        if self.predates(Feature::Cancels) && !END_RULES.contains(self.view, at.hub) {
+        if !self.has(Feature::Cancels) && !END_RULES.contains(self.view, at.hub) {
             return None;
         }
         Some(instance.clone())
@@ -161,7 +160,7 @@ impl Plan<'_> {
 
     /// Sets [`InstanceRecord::has_begun_step`] for an action of a turn.
     pub(crate) fn note_step_of_handler(&self, record: &mut InstanceRecord, action: &Action) {
-        let is_known = !self.predates(Feature::Compensations) || record.ancestors().is_some();
+        let is_known = self.has(Feature::Compensations) || record.ancestors().is_some();
         if is_known
             && !matches!(action, Action::CreateTimer(_))
             && let Some(role) = record.handler_role_mut()

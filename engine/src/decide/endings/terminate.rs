@@ -46,8 +46,7 @@ pub(crate) fn force_terminate(plan: &mut Plan<'_>, command: ForceTerminate) -> C
     for instance in command.instances {
         // A repeated id would start a second handler, and return its receipts twice.
         if !seen.insert(instance.clone())
-            && (!plan.predates(Feature::AllDescendants)
-                || END_RULES.contains(plan.view, command.hub))
+            && (plan.has(Feature::AllDescendants) || END_RULES.contains(plan.view, command.hub))
         {
             continue;
         }
@@ -143,7 +142,7 @@ fn terminate_or_cancel(
 
     if record.is_terminal() {
         // The children may still run.
-        if recurse && !(plan.predates(Feature::Families) && from.is_none()) {
+        if recurse && (plan.has(Feature::Families) || from.is_some()) {
             let children = read::children(plan.view, at, record.generation());
             // Only the messages to the children use this mark, because the record is not written again.
             if no_handler {
@@ -206,10 +205,7 @@ impl Plan<'_> {
         let is_deadline = cancel.is_some_and(|it| it.is_deadline) && self.has(Feature::FinalStops);
         let is_wanted = cancel.is_none_or(|it| !it.follows_failure)
             && !(is_deadline && record.late_stop().is_some());
-        if is_wanted
-            && !self.predates(Feature::LateRequests)
-            && record.takes_late_stop(is_cancellation)
-        {
+        if is_wanted && self.has(Feature::LateRequests) && record.takes_late_stop(is_cancellation) {
             let time = self.stamp.now;
             record.stop_late(LateStop { time, is_cancellation, is_from_ancestor, is_deadline });
         }
@@ -228,7 +224,7 @@ impl Plan<'_> {
         match existing {
             Some(old)
                 if old.is_terminating()
-                    && !self.predates(Feature::TerminationBeforeReplacement)
+                    && self.has(Feature::TerminationBeforeReplacement)
                     && !self.needs_compensation(at, &old) =>
             {
                 let mut inbox = read::inbox_one_by_one(self.view, at, None);
@@ -259,7 +255,7 @@ impl TurnCommit {
         plan: &Plan<'_>,
         answer: Result<SortedActions, String>,
     ) -> Result<SortedActions, String> {
-        if plan.predates(Feature::FinalTerminations) {
+        if !plan.has(Feature::FinalTerminations) {
             return answer;
         }
         if !self.record.is_terminating() {

@@ -130,7 +130,7 @@ impl Plan<'_> {
             open.retain(|(_, task)| task.is_carried);
         }
         if has_left_activities(record)
-            || (record.is_terminal() && !self.predates(Feature::UnawaitedSteps))
+            || (record.is_terminal() && self.has(Feature::UnawaitedSteps))
         {
             open = TASKS.with(at).rows(self.view);
         }
@@ -161,7 +161,7 @@ impl Plan<'_> {
             exceeds_limit,
         }));
         for (item, task) in activities {
-            if !self.predates(Feature::UnawaitedActivities) {
+            if self.has(Feature::UnawaitedActivities) {
                 let is_own = item.generation == record.generation();
                 let unawaited = record.unawaited_mut();
                 unawaited.dropped_count += 1;

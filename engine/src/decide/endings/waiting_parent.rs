@@ -28,7 +28,7 @@ impl Plan<'_> {
         child: &mut ChildRecord,
         failure: TaskFailureDetails,
     ) {
-        if !self.predates(Feature::AwaitedCompensations) {
+        if self.has(Feature::AwaitedCompensations) {
             child.held_failure = Some(Box::new(failure));
             self.release_if_settled(item, record, child);
         } else {
@@ -129,7 +129,7 @@ impl Plan<'_> {
     /// Tells the parent of a rewound child that no compensation will finish.
     pub(crate) fn reopen_in_parent(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         if let Some(parent) = record.parent_ref()
-            && !self.predates(Feature::AwaitedCompensations)
+            && self.has(Feature::AwaitedCompensations)
         {
             self.send(at.hub, parent.instance, MessageBody::ChildContinues(parent.link));
         }

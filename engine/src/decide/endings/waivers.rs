@@ -61,14 +61,14 @@ fn handler(plan: &Plan<'_>, at: &InstanceKey, handled: &str) -> Option<InstanceR
 impl Plan<'_> {
     /// Tells a handler that its instance `at` has continued without it.
     pub(crate) fn waive_handler(&mut self, at: &InstanceKey, handler: &str) {
-        if !self.predates(Feature::Waivers) {
+        if self.has(Feature::Waivers) {
             self.send(at.hub, handler, MessageBody::HandlerWaived(at.instance.clone()));
         }
     }
 
     /// Tells a handler that is due that a new start takes the id of its instance.
     pub(crate) fn outdate_handler(&mut self, at: &InstanceKey, replaced: &InstanceRecord) {
-        if let Some(handler) = replaced.due_handler().filter(|_| !self.predates(Feature::Waivers)) {
+        if let Some(handler) = replaced.due_handler().filter(|_| self.has(Feature::Waivers)) {
             self.send(at.hub, handler, MessageBody::HandlerOutdated(at.instance.clone()));
         }
     }
@@ -76,7 +76,7 @@ impl Plan<'_> {
     /// The purge of a handler counts as its waiver.
     pub(crate) fn waive_purged(&mut self, at: &InstanceKey, record: &InstanceRecord) {
         if let Some(handled) = record.handler_of()
-            && !self.predates(Feature::Waivers)
+            && self.has(Feature::Waivers)
             && read::due_handler(self.view, at, record).is_some()
         {
             self.report_waiver(at, handled, record.status());

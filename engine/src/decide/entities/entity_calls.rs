@@ -231,7 +231,7 @@ impl TurnCommit {
                 EventType::EntityOperationSignaled(signal)
             }
             Message::EntityOperationCalled(call) => {
-                if !plan.predates(Feature::Backlogs) {
+                if plan.has(Feature::Backlogs) {
                     self.record.steps_mut().call_sent();
                 }
                 if let Some(failure) = self.withheld_failure(id) {

@@ -63,7 +63,7 @@ pub(crate) fn update_permits(plan: &mut Plan<'_>, command: &UpdatePermits) -> Co
     // The events of the ledger come later, so they restore a counter that this command uses again.
     delete_unused_counters(plan, command.requests.len() + 1);
     let mut ledger = PermitLedger::new(plan.view, partition, plan.clock);
-    ledger.forgets_wrong_times = !plan.predates(Feature::LeaderClock);
+    ledger.forgets_wrong_times = plan.has(Feature::LeaderClock);
     let mut keys = BTreeSet::new();
     for permit in &command.releases {
         if keys.insert(PERMITS.key((partition, permit))) {

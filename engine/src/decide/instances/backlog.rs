@@ -54,7 +54,7 @@ impl Plan<'_> {
         if record.events().in_backlog() > 0 {
             return is_external() || is_fired_timer(event);
         }
-        if self.predates(Feature::Backlogs) {
+        if !self.has(Feature::Backlogs) {
             return false;
         }
         record.events().bytes() + event.len() as u64 > EVENT_BYTES && is_external()

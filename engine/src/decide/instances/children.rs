@@ -57,7 +57,7 @@ fn note_end(record: &mut InstanceRecord, child: &mut ChildRecord, report: Option
 /// A child may have won a race since its parent has failed, so the turn after a repair must see its result. A failure is not
 /// kept: the repair asks the child, which it may continue.
 fn keep_child_result(plan: &mut Plan<'_>, at: &InstanceKey, ended: ChildResultMessage) {
-    if ended.failure.is_some() || plan.predates(Feature::LateRequests) {
+    if ended.failure.is_some() || !plan.has(Feature::LateRequests) {
         return;
     }
     let keeps =

@@ -18,7 +18,7 @@ impl Plan<'_> {
     /// Lists the current generation as one that a repair has replaced.
     pub(crate) fn remember_repaired(&self, record: &mut InstanceRecord) {
         let execution = record.execution(self.stamp.now);
-        if self.predates(Feature::SeparateRuns) {
+        if !self.has(Feature::SeparateRuns) {
             return record.remember_predecessor(execution);
         }
         record.remember_predecessor(EarlierExecution { is_repaired: true, ..execution });
@@ -27,11 +27,11 @@ impl Plan<'_> {
     /// Lists the current generation as one that a next run has replaced.
     pub(crate) fn remember_run(&self, record: &mut InstanceRecord) {
         let execution = record.execution(self.stamp.now);
-        if self.predates(Feature::SeparateRuns) {
+        if !self.has(Feature::SeparateRuns) {
             return record.remember_predecessor(execution);
         }
         record.classify_predecessors();
-        let start_id = if self.predates(Feature::StartIdsOfRuns) {
+        let start_id = if !self.has(Feature::StartIdsOfRuns) {
             None
         } else {
             record.start_id().map(str::to_owned)

@@ -20,8 +20,7 @@ pub(crate) fn hold_turn(plan: &mut Plan<'_>, command: HoldTurn) -> CommandResult
         since: old.as_ref().map_or(plan.stamp.now, |it| it.since),
         failure,
         is_bug,
-        is_indexed: !plan.predates(Feature::HeldBugs)
-            || old.as_ref().is_some_and(|it| it.is_indexed),
+        is_indexed: plan.has(Feature::HeldBugs) || old.as_ref().is_some_and(|it| it.is_indexed),
     };
     if old.as_deref() != Some(&hold) {
         if hold.is_indexed {

@@ -17,7 +17,7 @@ impl Plan<'_> {
     pub(crate) fn make_room(&mut self, hub: u32, key: &RequestKey) -> Result<(), Rejection> {
         let mut usage = KEY_USAGE.get(self.view, hub).unwrap_or_default();
         let mut room = check_room(key, usage);
-        if self.predates(Feature::KeyKinds) {
+        if !self.has(Feature::KeyKinds) {
             return room;
         }
         let mut evicted = Vec::new();

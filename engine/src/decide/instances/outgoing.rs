@@ -95,11 +95,8 @@ impl TurnCommit {
             self.to_self.push(history(NO_ID, self.now, EventType::EventRaised(raised)));
         } else {
             let (hub, body) = (self.at.hub, Some(MessageBody::Raise(raised)));
-            let sender = if plan.predates(Feature::Families) {
-                String::new()
-            } else {
-                self.at.instance.clone()
-            };
+            let sender =
+                if !plan.has(Feature::Families) { String::new() } else { self.at.instance.clone() };
             plan.post(MessageRecord { hub, instance, body, sender, ..Default::default() });
         }
     }
@@ -149,13 +146,13 @@ pub(crate) fn start_child(
     };
     let mut repaired_generations: Vec<_> =
         record.earlier().predecessors().iter().map(|it| it.generation).collect();
-    if plan.predates(Feature::Families) {
+    if !plan.has(Feature::Families) {
         repaired_generations.clear();
     }
     let needs_ancestors = record.ancestors().is_some() || plan.has_compensation_rule(at);
     let ancestors = needs_ancestors.then(|| Box::new(Ancestors::below(record)));
     let first_generation =
-        record.first_generation().filter(|_| !plan.predates(Feature::AwaitedCompensations));
+        record.first_generation().filter(|_| plan.has(Feature::AwaitedCompensations));
     StartMessage {
         request,
         parent: Some(Parent { info, link }),

@@ -17,7 +17,7 @@ pub(crate) fn raise_event(plan: &mut Plan<'_>, command: RaiseEvent) -> CommandRe
     let wire::RaiseEventRequest { instance_id, name, input } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
     let record = plan.existing(&at)?;
-    if record.accepts(Request::Event) || !plan.predates(Feature::LateRequests) {
+    if record.accepts(Request::Event) || plan.has(Feature::LateRequests) {
         let raised = EventType::EventRaised(wire::EventRaisedEvent { name, input });
         add_or_keep(plan, &at, record, history(NO_ID, plan.stamp.now, raised))?;
     }
@@ -68,7 +68,7 @@ pub(crate) fn raise_by_message(
         // event later, but an orchestration cannot.
         plan.add_to_inbox(at, &mut record, event);
         plan.push(Event::InstanceWritten { at: at.clone(), record: Box::new(record) });
-    } else if !plan.predates(Feature::LateRequests) {
+    } else if plan.has(Feature::LateRequests) {
         plan.keep_late_event(at, record, event);
     } else {
         plan.receive_result(at, record, event);

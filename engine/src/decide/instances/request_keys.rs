@@ -82,11 +82,13 @@ impl Plan<'_> {
 
 pub(crate) fn apply_once(plan: &mut Plan<'_>, command: Keyed) -> CommandResult {
     let Keyed { at, key, change } = command;
-    let change = change.ok_or(Rejection::UnknownCommand)?;
+    let change = change.ok_or(Rejection::UndecodableCommand)?;
     let is_start = key.kind == KeyKind::Start as i32;
     match plan.earlier_request(&at, &key) {
         Ok(Some(_)) if is_start => Ok(Reply::Repeated { id: at.instance }),
-        Ok(Some((_, earlier))) => reply::decode(earlier.reply).ok_or(Rejection::UnknownCommand)?,
+        Ok(Some((_, earlier))) => {
+            reply::decode(earlier.reply).ok_or(Rejection::UndecodableCommand)?
+        }
         Ok(None) => {
             let result = Ok(crate::decide::decide(plan, change)?);
             let record = KeyRecord { reply: reply::encode(&result), ..key.record() };

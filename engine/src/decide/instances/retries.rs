@@ -42,8 +42,7 @@ pub(crate) fn end_backoffs(plan: &mut Plan<'_>, command: &EndBackoffs) -> Comman
 /// The leader has not sent an attempt, because its retries have ended, or because a timer holds them.
 pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -> CommandResult {
     let item = command.task.key();
-    let may_be_held =
-        |task: &TaskRecord| !plan.predates(Feature::TimerAnswers) && task.retry.is_some();
+    let may_be_held = |task: &TaskRecord| plan.has(Feature::TimerAnswers) && task.retry.is_some();
     let task = read::task(plan.view, &item).filter(|it| it.has_ended_retries() || may_be_held(it));
     let task = task.ok_or(Rejection::TaskNotOpen)?;
     let mut record =
@@ -179,7 +178,7 @@ impl Plan<'_> {
         }
         let mut retried = read::retried_tasks(self.view, at, record);
         retried.retain(|(item, task)| item.first_number() < next && !task.has_ended_retries());
-        if !self.predates(Feature::ServerRetries) || !retried.is_empty() {
+        if self.has(Feature::ServerRetries) || !retried.is_empty() {
             record.retries_mut().end_below(next, cause == EarlyEnd::Event);
         }
         for (item, mut task) in retried {
@@ -205,7 +204,7 @@ impl Plan<'_> {
 
     /// Lets the last failure of an activity say why its retries have ended.
     pub(super) fn with_early_end(&self, failure: Bytes, record: &InstanceRecord) -> Bytes {
-        if self.predates(Feature::TimerAnswers) {
+        if !self.has(Feature::TimerAnswers) {
             return failure;
         }
         let cause = match () {

@@ -134,7 +134,7 @@ fn begin_run(
 
 /// Counts the external events that an ended orchestration has accepted, and that no worker has received.
 fn undelivered_events(plan: &Plan<'_>, at: &InstanceKey, ended: &InstanceRecord) -> u32 {
-    if plan.predates(Feature::SeparateRuns) {
+    if !plan.has(Feature::SeparateRuns) {
         return 0;
     }
     let kept =
@@ -198,7 +198,7 @@ impl NextRun {
             events: 0,
             event_bytes: 0,
             backlog: Backlog { is_inherited: true, ..Default::default() },
-            suspension: if plan.predates(Feature::SeparateRuns) {
+            suspension: if !plan.has(Feature::SeparateRuns) {
                 None
             } else {
                 record.suspension().cloned()
@@ -232,7 +232,7 @@ impl NextRun {
         );
         let events = record.events_mut();
         events.arrived(self.events);
-        if !plan.predates(Feature::Backlogs) {
+        if plan.has(Feature::Backlogs) {
             events.count_bytes(self.event_bytes);
         }
         if self.backlog.events > 0 {

@@ -67,7 +67,7 @@ pub(crate) fn check(
     let bytes = record.history().bytes() + (appended_bytes + action_bytes) as u64;
     let limit = limits.history_bytes;
     if InstanceSizes::exceeds(limit, bytes) {
-        let growth = match !plan.predates(Feature::HistoryGrowthInErrors) {
+        let growth = match plan.has(Feature::HistoryGrowthInErrors) {
             false => String::new(),
             true => format!(
                 "it stores the input and the result of each step, and the last turn alone adds {action_bytes} bytes of inputs \
@@ -126,7 +126,7 @@ impl Plan<'_> {
 
     /// Returns the limit for the ids of orchestrations, from the fields of a command.
     pub(crate) fn id_limit(&self, length: u32, names_setting: bool) -> IdLimit {
-        if self.predates(Feature::IdBytes) {
+        if !self.has(Feature::IdBytes) {
             return IdLimit { length, names_setting, limits_bytes: false };
         }
         IdLimit { length, names_setting, limits_bytes: true }
@@ -134,7 +134,7 @@ impl Plan<'_> {
 
     /// Returns the limit for the ids of entities, from that for the ids of orchestrations.
     pub(crate) fn entity_id_limit(&self, limit: IdLimit) -> IdLimit {
-        if self.predates(Feature::LongEntityIds) {
+        if !self.has(Feature::LongEntityIds) {
             return limit;
         }
         IdLimit { length: entity_id_length(limit.length), ..limit }

@@ -31,7 +31,7 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
         false => due,
     };
     let due = due.limit(BATCH).keys(plan.view);
-    let has_changed = match !plan.predates(Feature::TimerAnswers) {
+    let has_changed = match plan.has(Feature::TimerAnswers) {
         true => hold_retries(plan, &due),
         false => legacy::end_retries_before_timers(plan, &due),
     };

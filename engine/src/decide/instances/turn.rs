@@ -207,14 +207,14 @@ impl TurnCommit {
         }
         // The repair has removed steps from the history. Without its event, a handler would trust the remaining ones.
         if record.repair().is_rewinding()
-            && !plan.predates(Feature::RepairTurns)
+            && plan.has(Feature::RepairTurns)
             && let Some((_, rewound)) =
                 read::inbox_one_by_one(plan.view, &at, None).find(|(_, it)| read::is_rewound(it))
         {
             record.history_mut().hide_next(appended.len());
             appended.push(rewound);
         }
-        if !plan.predates(Feature::ResetsToEnd) {
+        if plan.has(Feature::ResetsToEnd) {
             appended.extend(suspend::unrecorded_events(plan, &at, &record));
         }
         let end = wire::ExecutionCompletedEvent {
@@ -256,7 +256,7 @@ impl TurnCommit {
 
     fn decide_retries(&mut self, plan: &mut Plan<'_>, received: usize, first_step: u64) {
         // A command can state a lower command set than the one that has held the retries.
-        if !plan.predates(Feature::TimerAnswers) || self.record.retries().await_turn() {
+        if plan.has(Feature::TimerAnswers) || self.record.retries().await_turn() {
             return self.answer_rivals(plan, received, first_step);
         }
         let events = &self.appended[1..received];
@@ -267,7 +267,7 @@ impl TurnCommit {
 
     /// The protocol does not say what a timer is for, so the rest of its turn must show it.
     fn classify_timers(&mut self, plan: &Plan<'_>, sorted: &SortedActions) {
-        if plan.predates(Feature::Backlogs) {
+        if !plan.has(Feature::Backlogs) {
             return;
         }
         if sorted.actions.iter().all(|(_, action)| matches!(action, Action::CreateTimer(_))) {
@@ -403,7 +403,7 @@ impl TurnCommit {
         let appended = std::mem::take(&mut self.appended);
         plan.append(&self.at, &mut self.record, appended);
         let later_steps =
-            if !plan.predates(Feature::TimerAnswers) { self.record.next_number() } else { 0 };
+            if plan.has(Feature::TimerAnswers) { self.record.next_number() } else { 0 };
         for (item, timer) in std::mem::take(&mut self.timers) {
             plan.store_timer(item, TimerRecord { later_steps, ..timer });
         }
@@ -487,8 +487,7 @@ impl TurnCommit {
         mut next_run: Option<&mut NextRun>,
     ) {
         let (view, at) = (plan.view, self.at.clone());
-        if plan.predates(Feature::KeptEvents) && next_run.is_none() && !self.record.is_cancelling()
-        {
+        if !plan.has(Feature::KeptEvents) && next_run.is_none() && !self.record.is_cancelling() {
             return plan.clear_inbox(&at);
         }
         // Before a compensation, the inbox was closed once, and a result may not have fitted.

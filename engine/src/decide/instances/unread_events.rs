@@ -33,7 +33,7 @@ impl TurnCommit {
         plan: &Plan<'_>,
         mut carried: Vec<Bytes>,
     ) -> Vec<Bytes> {
-        if carried.len() > 1 && !plan.predates(Feature::EventOrder) {
+        if carried.len() > 1 && plan.has(Feature::EventOrder) {
             let (generation, history_events) =
                 (self.record.generation(), self.record.history().events());
             // Most turns have received all their unread events themselves, and then need no read of the history.

@@ -121,11 +121,11 @@ fn check_target(
     record: &InstanceRecord,
 ) -> Result<(), SkipReason> {
     let (action, filter) = (step.spec.action(), &step.spec.filter);
-    let may_drop_work = !plan.predates(Feature::UnawaitedSteps)
+    let may_drop_work = plan.has(Feature::UnawaitedSteps)
         && action.drops_unawaited(filter, record.status())
         && (step.spec.recursive || read::has_work_to_drop(plan.view, at, record));
     let is_cancel = action == JobAction::Cancel;
-    let may_stop_late = !plan.predates(Feature::LateRequests)
+    let may_stop_late = plan.has(Feature::LateRequests)
         && action.drops_unawaited(filter, record.status())
         && record.takes_late_stop(is_cancel);
     if !action.applies_to(record.status()) && !may_drop_work {
@@ -240,7 +240,7 @@ fn start_copy(plan: &mut Plan<'_>, step: &AdvanceJob, at: &InstanceKey, record: 
         instance_id: id.clone(),
         ..start::restart_request(plan, at, record)
     };
-    if !plan.predates(Feature::SourceTags) {
+    if plan.has(Feature::SourceTags) {
         request.tags.insert(SOURCE_TAG.to_owned(), at.instance.clone());
     }
     plan.send(at.hub, id, MessageBody::Start(StartMessage { request, ..Default::default() }));

@@ -1,7 +1,7 @@
 //! What only the logs of older releases need. A command keeps its result for ever, so nothing here may change.
 //!
 //! Commands and rules that no node proposes once all are upgraded have a file here. Where an old command differs from today's in a detail, the
-//! difference is behind `plan.predates(…)`. Read each such call as false, and today's rule remains.
+//! difference is behind `plan.has(…)`. Read each such call as true, and today's rule remains.
 
 mod retries;
 mod rewind;
@@ -10,14 +10,3 @@ pub(crate) mod take_back;
 
 pub(super) use retries::end_retries_before_timers;
 pub(super) use rewind::{rewind, rewind_by_parent};
-
-use super::Plan;
-use crate::command::{BASELINE_COMMAND_SET, Feature};
-
-impl Plan<'_> {
-    /// Whether the command lacks a feature that the last release has, because it states an older command set or none.
-    pub(super) fn predates(&self, feature: Feature) -> bool {
-        debug_assert!(feature.command_set() <= BASELINE_COMMAND_SET, "use `Plan::has`");
-        !self.has(feature)
-    }
-}

@@ -238,7 +238,7 @@ fn prepare_first_turn(
             record.repair_mut().requests_removed();
         }
         record.expect_repair_turn(Box::new(turn));
-    } else if !plan.predates(Feature::ServerRetries) {
+    } else if plan.has(Feature::ServerRetries) {
         record.retries_mut().overtaken_before_repair(overtaken_before_repair(past, rewrite));
     }
     if let Mode::ResetToEnd { .. } = rewrite.mode {
@@ -262,7 +262,7 @@ fn write_history(
         plan.count_input(record, past.omitted_input(index));
         events.push(copy_event(past, index, record));
     }
-    if !plan.predates(Feature::Backlogs) {
+    if plan.has(Feature::Backlogs) {
         let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
         record.events_mut().count_bytes(external.map(|it| it.len() as u64).sum());
     }

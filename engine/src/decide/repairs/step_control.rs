@@ -94,7 +94,7 @@ fn change_step(
         (StepControl::Fire, ..) => return None,
         (_, StepKind::Activity, None) => change_activity(plan, at, record, id_of(step), command)?,
         (StepControl::Complete | StepControl::Fail, StepKind::Activity, Some(_)) => {
-            if plan.predates(Feature::Retries) {
+            if !plan.has(Feature::Retries) {
                 return None;
             }
             let timer = *history.waiting_retries().get(&(command.step as usize))?;
@@ -122,7 +122,7 @@ fn fire_timer(
     let (item, timer) =
         timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
     plan.push(Event::TimerCleared { item, due: timer.due });
-    if !plan.predates(Feature::TimerAnswers) {
+    if plan.has(Feature::TimerAnswers) {
         plan.hold_retries(at, record, &timer);
     } else {
         plan.end_retries(at, record, record.next_number(), EarlyEnd::Timer);
@@ -145,7 +145,7 @@ fn change_activity(
     plan.clear_backoff(&item, &task);
     if command.control() == StepControl::Resend {
         // With a new key, the activity is a new work item, to which no lease and no backoff applies.
-        let item = match !plan.predates(Feature::ServerRetries) || item.is_later_attempt() {
+        let item = match plan.has(Feature::ServerRetries) || item.is_later_attempt() {
             true => item.next_attempt(),
             false => record.next_key(at),
         };

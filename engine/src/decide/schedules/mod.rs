@@ -147,7 +147,7 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
         let id = run.instance_id(&schedule.at.instance);
         if is_too_late {
             record.omitted.missed += 1;
-        } else if plan.predates(Feature::LeaderClock) {
+        } else if !plan.has(Feature::LeaderClock) {
             schedule.add_run(plan, run, due, overlap);
         } else if record.runs.iter().any(|it| it.instance_id == id) {
             // A time can come again after a clock was ahead, and its orchestration may have been purged.
@@ -160,7 +160,7 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
     let missed = schedule.record.omitted.missed - omitted_before.missed;
     if skipped + missed > 0 {
         plan.emit(Effect::RunsOmitted { hub: schedule.at.hub, skipped, missed });
-        if !plan.predates(Feature::OmittedRunTimes) {
+        if plan.has(Feature::OmittedRunTimes) {
             schedule.extend_gap(plan, Omission { skipped, missed, since, due });
         }
     }

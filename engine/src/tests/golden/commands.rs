@@ -213,7 +213,7 @@ where
     C: Message + Clone + 'static,
 {
     let body = value.encode_to_vec();
-    let written = variant(value.clone()).into_bytes();
+    let written = variant(value.clone()).into_bytes(0, &crate::InstanceSizes::DEFAULT);
     let tag = bytes::fields(&written)[1].tag;
     Entry {
         name: name_of::<C>(),
@@ -224,14 +224,16 @@ where
             head
         }),
         body,
-        rewrite: Box::new(|encoding| Some(read(encoding)?.into_bytes().to_vec())),
+        rewrite: Box::new(|encoding| {
+            Some(read(encoding)?.into_bytes(0, &crate::InstanceSizes::DEFAULT).to_vec())
+        }),
         is_value: Box::new(move |encoding| read(encoding) == Some(variant(value.clone()))),
         encodings,
     }
 }
 
 fn read(encoding: &[u8]) -> Option<Command> {
-    Some(Command::from_bytes(&Bytes::copy_from_slice(encoding))?.0)
+    Some(Command::from_bytes(&Bytes::copy_from_slice(encoding)).ok()??.0)
 }
 
 /// Returns the tag that identifies a command in its envelope.

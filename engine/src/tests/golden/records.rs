@@ -269,7 +269,7 @@ pub(crate) fn answers() -> Vec<Entry> {
         answer(Ok(Reply::Done), &[""]),
         answer(Ok(Reply::Started { instance: instance() }), &["0801 12026f31"]),
         answer(Ok(Reply::Hub { id: 7 }), &["0802 1807"]),
-        answer(Err(Rejection::UnknownCommand), &["0803"]),
+        answer(Err(Rejection::UndecodableCommand), &["0803"]),
         answer(Err(Rejection::NotFound { instance: instance() }), &["0804 12026f31"]),
         answer(Err(Rejection::AlreadyExists { instance: instance() }), &["0805 12026f31"]),
         answer(Err(Rejection::InvalidReusePolicy), &["0806"]),
@@ -314,14 +314,14 @@ fn encodings_without_a_message_never_change() {
     assert_eq!([TimerKind::Timer, TimerKind::Start].map(|kind| kind as i32), [0, 1]);
 
     // A command contains its instance limits in the envelope. A command without limits gets the default limits.
-    let command = Command::Sweep(Sweep {}).into_bytes_with_limits(&limits());
+    let command = Command::Sweep(Sweep {}).into_bytes(0, &limits());
     assert_eq!(command[..], [8, 1, 0xaa, 1, 0, 0xf2, 1, 8, 8, 1, 16, 2, 24, 3, 32, 4]);
     let rules = CommandRules { limits: limits(), command_set: 0 };
-    assert_eq!(Command::from_bytes(&command), Some((Command::Sweep(Sweep {}), rules)));
+    assert_eq!(Command::from_bytes(&command), Ok(Some((Command::Sweep(Sweep {}), rules))));
     // It also contains its command set.
-    let command = Command::Sweep(Sweep {}).into_bytes_for(9, &InstanceSizes::DEFAULT);
+    let command = Command::Sweep(Sweep {}).into_bytes(9, &InstanceSizes::DEFAULT);
     assert_eq!(command[..], [8, 1, 0xaa, 1, 0, 0xf8, 1, 9]);
-    assert_eq!(Command::from_bytes(&command).map(|(_, rules)| rules.command_set), Some(9));
+    assert_eq!(Command::from_bytes(&command).unwrap().map(|(_, rules)| rules.command_set), Some(9));
     let default = InstanceSizes {
         history_events: 100_000,
         history_bytes: 64 << 20,
@@ -329,4 +329,22 @@ fn encodings_without_a_message_never_change() {
         pending: 100_000,
     };
     assert_eq!(InstanceSizes::DEFAULT, default);
+}
+
+#[test]
+fn a_command_of_a_later_version_is_neither_applied_nor_skipped() {
+    let sweep = |set| Command::Sweep(Sweep {}).into_bytes(set, &InstanceSizes::DEFAULT);
+    let keyed = Command::Keyed(Box::default()).into_bytes(9, &InstanceSizes::DEFAULT);
+    // The version 1 with an empty field 999, and the version 2 with a sweep.
+    let (new_kind, new_version) = (vec![0x08, 1, 0xba, 0x3e, 0], vec![0x08, 2, 0xaa, 1, 0]);
+    let apply = |command| {
+        let rows = std::collections::BTreeMap::new();
+        crate::apply(&rows, crate::Stamp::default(), 0, &command).map(drop)
+    };
+    assert_eq!(apply(sweep(crate::command::COMMAND_SET)), Ok(()));
+    for command in
+        [sweep(crate::command::COMMAND_SET + 1), keyed, new_kind.into(), new_version.into()]
+    {
+        assert!(apply(command).unwrap_err().to_string().contains("start the later version again"));
+    }
 }

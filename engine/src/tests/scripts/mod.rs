@@ -239,7 +239,7 @@ impl goldenscript::Runner for ScriptPartition {
                 Ok(out)
             }
             "sweep" => Ok(self.propose(Command::Sweep(command::Sweep {}))),
-            "unknown-command" => Ok(self.apply(Bytes::from_static(b"\x08\x63garbage"))),
+            "undecodable-command" => Ok(self.apply(Bytes::from_static(b"\x08\x63garbage"))),
 
             // Commands for task hubs.
             "hub" => {
@@ -307,7 +307,7 @@ impl goldenscript::Runner for ScriptPartition {
 
 impl ScriptPartition {
     fn propose(&mut self, command: Command) -> String {
-        self.apply(command.into_bytes_for(self.partition.command_set, &self.partition.limits))
+        self.apply(command.into_bytes(self.partition.command_set, &self.partition.limits))
     }
 
     fn is_old_log(&self) -> bool {
@@ -347,7 +347,7 @@ impl ScriptPartition {
     fn apply(&mut self, command: Bytes) -> String {
         self.partition.now += SECOND / 1000;
         let is_result =
-            matches!(Command::from_bytes(&command), Some((Command::CompleteActivity(_), _)));
+            matches!(Command::from_bytes(&command), Ok(Some((Command::CompleteActivity(_), _))));
         let outcome = self.partition.apply(command, None);
         check_index(&self.partition.rows);
 

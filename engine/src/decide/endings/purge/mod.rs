@@ -138,7 +138,7 @@ pub(crate) fn sweep(plan: &mut Plan<'_>) -> CommandResult {
 impl Plan<'_> {
     /// See [`InstanceRecord::handler_before_purge`].
     pub(crate) fn outlasts_purge(&self, record: &InstanceRecord) -> bool {
-        !self.predates(Feature::Waivers) && record.handler_before_purge().is_some()
+        self.has(Feature::Waivers) && record.handler_before_purge().is_some()
     }
 
     /// Retention waits for a compensation that is due, and for the end of the retention of each replaced run.
@@ -146,8 +146,7 @@ impl Plan<'_> {
         !record.earlier().replaced_runs().is_empty()
             || (!self.has(Feature::LostSteps)
                 && read::has_unawaited_activities(self.view, at, record))
-            || (!self.predates(Feature::Waivers)
-                && read::due_handler(self.view, at, record).is_some())
+            || (self.has(Feature::Waivers) && read::due_handler(self.view, at, record).is_some())
     }
 
     /// Deletes an orchestration.
