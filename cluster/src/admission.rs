@@ -18,9 +18,6 @@ pub enum AdmissionClass {
     Growth,
     /// A command that begins new work.
     NewWork,
-    /// A command that deletes many rows. It is refused only if the deletion would fill the disk, which can happen in a
-    /// database of format 3 and older.
-    Deletion,
 }
 
 impl AdmissionClass {
@@ -29,10 +26,10 @@ impl AdmissionClass {
         self as u32
     }
 
-    /// Returns the admission class for a number in a message from another node. A newer version may send a number that
+    /// Returns the admission class for a number in a message from another node. Another version may send a number that
     /// this version does not know. Such a command must not be refused, so its class is `Always`.
     pub(crate) fn from_number(number: u32) -> AdmissionClass {
-        [AdmissionClass::Growth, AdmissionClass::NewWork, AdmissionClass::Deletion]
+        [AdmissionClass::Growth, AdmissionClass::NewWork]
             .into_iter()
             .find(|class| class.number() == number)
             .unwrap_or_default()
@@ -63,8 +60,8 @@ mod tests {
 
     #[test]
     fn admission_classes_keep_their_numbers() {
-        use AdmissionClass::{Always, Deletion, Growth, NewWork};
-        for (number, class) in [(0, Always), (1, Growth), (2, NewWork), (3, Deletion)] {
+        use AdmissionClass::{Always, Growth, NewWork};
+        for (number, class) in [(0, Always), (1, Growth), (2, NewWork)] {
             assert_eq!((class.number(), AdmissionClass::from_number(number)), (number, class));
         }
         assert_eq!(AdmissionClass::from_number(4), AdmissionClass::Always);

@@ -275,6 +275,18 @@ pub enum StartError {
         /// Path of the data directory.
         path: PathBuf,
     },
+    /// The database has the layout of format 3 or older, and its copy does not fit on the disk.
+    #[error(
+        "the database in {} must be copied into a newer layout, which needs {mib} MiB more disk space: make the disk larger, or \
+         restore a backup into an empty data directory. No data has changed",
+        .path.display()
+    )]
+    NoRoomToSplit {
+        /// Path of the data directory.
+        path: PathBuf,
+        /// The missing space.
+        mib: u64,
+    },
     /// The database cannot be read.
     #[error(
         "the data in {} cannot be read ({cause}): remove this node from the cluster, and let it join as a new one \

@@ -39,8 +39,9 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
             | JobAction::Rewind
             | JobAction::Reset => AdmissionClass::NewWork,
             JobAction::RaiseEvent | JobAction::Resume => AdmissionClass::Growth,
-            JobAction::Purge => AdmissionClass::Deletion,
-            JobAction::Terminate | JobAction::Cancel | JobAction::Suspend => AdmissionClass::Always,
+            JobAction::Purge | JobAction::Terminate | JobAction::Cancel | JobAction::Suspend => {
+                AdmissionClass::Always
+            }
         },
         Command::Purge(_)
         | Command::PurgeEntities(_)
@@ -49,8 +50,8 @@ pub(crate) fn admission_class(command: &Command) -> AdmissionClass {
         | Command::ExpireRuns(_)
         | Command::MarkDelivered(_)
         | Command::Sweep(_)
-        | Command::ClearHub(_) => AdmissionClass::Deletion,
-        Command::CreateHub(_)
+        | Command::ClearHub(_)
+        | Command::CreateHub(_)
         | Command::CountInstances(_)
         | Command::ReadTime(_)
         | Command::CreateJob(_)

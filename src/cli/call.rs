@@ -90,7 +90,7 @@ async fn answer(
         let interruption = match rpc.call_entity(request.clone()).await {
             // The key makes the repetition safe, even if the outcome is unknown.
             Err(status) if status.code() == Code::Unknown => Status::unavailable(status.message()),
-            Err(status) if status.code() != Code::Unimplemented => status,
+            Err(status) => status,
             answer => match json::parse::<EntityCall>(answer)? {
                 call if call.status != CallStatus::Waiting => return Ok(Some(call)),
                 _ if is_time_over() => return Ok(None),

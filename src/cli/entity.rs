@@ -246,7 +246,7 @@ async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> an
             {
                 Default::default()
             }
-            answer => json::answer_of(answer)?,
+            answer => answer.map_err(Failure::from)?.into_inner(),
         };
     if has_operations {
         output::note("operations still wait, and can create a new state; --waiting ends them");

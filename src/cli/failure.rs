@@ -101,6 +101,10 @@ impl std::error::Error for Failure {}
 /// Converts the error response of a server to a message with an exit code.
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
+        if status.code() == Code::Unimplemented {
+            let text = "the server has another version without this call; use the binary of the server's version";
+            return Failure::new(Reason::Refused, text).because(ErrorReason::NotSupported);
+        }
         let reason = match status.code() {
             Code::NotFound => Reason::NotFound,
             Code::InvalidArgument
@@ -120,18 +124,8 @@ impl From<Status> for Failure {
         // If the connection breaks, the message of the gRPC status is very general. Its source errors contain the real
         // cause.
         add_causes(&mut message, &status);
-        Failure::new(reason, message).because(error_reason(&status))
+        Failure::new(reason, message).because(ErrorReason::stated_in(&status))
     }
-}
-
-/// Returns the reason of an error. Older servers state none, so their texts decide.
-pub(super) fn error_reason(status: &Status) -> Option<ErrorReason> {
-    ErrorReason::stated_in(status).or_else(|| match status.message() {
-        text if text.starts_with("Task hub not found") => Some(ErrorReason::HubNotFound),
-        text if text.starts_with("schedule not found") => Some(ErrorReason::ScheduleNotFound),
-        text if text.starts_with("nothing has changed") => Some(ErrorReason::InstanceEnded),
-        _ => None,
-    })
 }
 
 /// Appends the causes of an error to its message. Causes that the message already contains are omitted.
@@ -168,14 +162,6 @@ mod tests {
             let line = format!("\n  {}  ", reason as u8);
             assert!(EXIT_CODES.contains(&line), "{reason:?}");
         }
-    }
-
-    #[test]
-    fn only_the_text_of_an_older_server_decides_the_reason() {
-        let text = "Task hub not found: a";
-        assert_eq!(error_reason(&Status::not_found(text)), Some(ErrorReason::HubNotFound));
-        let stated = ErrorReason::InstanceNotFound;
-        assert_eq!(error_reason(&stated.error(text)), Some(stated));
     }
 
     #[test]

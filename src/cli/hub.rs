@@ -449,9 +449,7 @@ fn format_retention(time: &own::Retention) -> String {
 
 /// Returns the retention times of completed, failed and terminated instances.
 fn retention_times(hub: &own::TaskHub) -> [own::Retention; 3] {
-    // Older servers send no retention times, because they never delete instances.
-    let forever = own::Retention { milliseconds: 0, configured: true };
-    [&hub.completed, &hub.failed, &hub.terminated].map(|time| time.unwrap_or(forever))
+    [&hub.completed, &hub.failed, &hub.terminated].map(|time| time.unwrap_or_default())
 }
 
 fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {

@@ -142,7 +142,7 @@ pub(super) async fn diff(
 
 pub(super) async fn export(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
     let answer = connect(server, task_hub).await?.export_file(own::ExportFileRequest {}).await;
-    print_file(server.output, &json::answer_of(answer)?.text)
+    print_file(server.output, &answer.map_err(Failure::from)?.into_inner().text)
 }
 
 fn print_file(format: Output, text: &str) -> anyhow::Result<()> {

@@ -1,41 +1,23 @@
 //! Reads and prints the answers that contain the JSON of the REST API. They have the types of `api::model`.
 
 use anyhow::Context as _;
-use durahub_proto::ErrorReason;
 use durahub_proto::own::JsonResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
-use super::failure::{Failure, Reason};
+use super::failure::Failure;
 use super::output;
 use crate::api::model::Time;
 
 pub(super) fn parse<T: DeserializeOwned>(
     answer: Result<Response<JsonResponse>, Status>,
 ) -> anyhow::Result<T> {
-    decode(&text_of(answer)?)
+    decode(&answer.map_err(Failure::from)?.into_inner().json)
 }
 
-pub(super) fn text_of(answer: Result<Response<JsonResponse>, Status>) -> Result<String, Failure> {
-    Ok(answer_of(answer)?.json)
-}
-
-/// Returns the response to a call that an older server may lack.
-pub(super) fn answer_of<T>(answer: Result<Response<T>, Status>) -> Result<T, Failure> {
-    match answer {
-        Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == Code::Unimplemented => Err(Failure::new(
-            Reason::Refused,
-            "the server has an older version without this call; update it",
-        )
-        .because(ErrorReason::NotSupported)),
-        Err(status) => Err(status.into()),
-    }
-}
-
-pub(super) fn decode<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
+fn decode<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
     serde_json::from_str(text)
         .context("cannot read the server's answer; use the binary of the server's version")
 }

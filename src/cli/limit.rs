@@ -168,13 +168,6 @@ impl LimitArgs {
     }
 }
 
-/// Returns a typed flag whose value the server has not stored. Another user can remove the other options at any time.
-fn ignored_flag(typed: &OptionArgs, stored: &own::Limit) -> Option<&'static str> {
-    let mut sent =
-        LIMIT_OPTIONS.iter().filter(|it| typed.0.contains_key(it.name) && !typed.is_off(it.name));
-    sent.find(|it| (it.get)(stored).is_none()).map(|it| it.name)
-}
-
 /// Says so if a name has lost its own timeout, deadline or retries, but a pattern gives it one.
 fn note_inherited(target: &own::Limit, options: &OptionArgs, stored: &[own::LimitStatus]) {
     for option in
@@ -201,25 +194,13 @@ pub(super) async fn run(
     let hub = flag.select(server, args.hub.clone())?;
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(&hub)).await?);
     let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
-    let (typed, resumes) = (args.options.clone(), args.resume);
+    let resumes = args.resume;
     if let Some(limit) = args.change(&hub, &answer.get_ref().limits, server.idempotent)? {
-        let mut request = tonic::Request::new(limit.clone());
+        let mut request = tonic::Request::new(limit);
         if !resumes {
             request.metadata_mut().insert(KEEPS_PAUSE_HEADER, 1.into());
         }
         answer = rpc.set_limit(request).await.map_err(Failure::from)?;
-        let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
-        let stored = stored.find(|it| it.has_same_target(&limit)).cloned().unwrap_or_default();
-        if let Some(flag) = ignored_flag(&typed, &stored)
-            && limit.is_set()
-        {
-            let text = format!(
-                "this server is too old for --{flag} and has ignored it; upgrade the server"
-            );
-            return Err(Failure::new(Reason::Refused, text)
-                .because(ErrorReason::NotSupported)
-                .into());
-        }
     }
     let limits = answer.into_inner().limits;
     limits.iter().filter(|it| !it.warning.is_empty()).for_each(|it| output::note(&it.warning));

@@ -180,7 +180,7 @@ impl SdkHabits {
         SdkHabits { reports_ends: habits.reports_ends && !is_dotnet(user_agent), ..habits }
     }
 
-    /// Makes the leader look for repeated requests. It does not if a turn continues as new with the ids 0 to n (R4.26), so
+    /// Makes a leader of 0.1.3 look for repeated requests. It does not if a turn continues as new with the ids 0 to n, so
     /// this method leaves a gap before the last id. No history contains that id.
     pub(crate) fn mark_possible_repetitions(self, response: &mut wire::OrchestratorResponse) {
         use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;

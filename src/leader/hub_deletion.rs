@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use durahub_cluster::AdmissionClass::Deletion;
 use durahub_cluster::Error;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -77,8 +76,7 @@ async fn delete_hub_rows(partition: &Partition, deleted: &DeletedHubRecord) -> R
         let started = Instant::now();
         let had_instances = read(partition, GetHubUsage { hub }).await?.has_instances;
         let command = Command::ClearHub(ClearHub { hub });
-        let reply =
-            partition.propose_if_admitted(partition.encode_upkeep(command), Deletion).await?;
+        let reply = partition.propose(partition.encode_upkeep(command)).await?;
         match decode_answer(reply) {
             Some(Ok(Reply::Progress { done: true })) => return Ok(()),
             Some(Ok(Reply::Progress { done: false })) => {}

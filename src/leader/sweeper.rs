@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_cluster::AdmissionClass::Deletion;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -28,7 +27,7 @@ pub(crate) async fn run(partition: Partition, new_tombstone: Arc<Notify>) {
         while partition.read_stale(|rows| read::sweep_due(&EngineView(rows))) {
             let began = Instant::now();
             let command = partition.encode_upkeep(Command::Sweep(Sweep {}));
-            if let Err(error) = partition.propose_if_admitted(command, Deletion).await {
+            if let Err(error) = partition.propose(command).await {
                 let partition = partition.id();
                 tracing::debug!(
                     %partition,

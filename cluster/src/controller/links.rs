@@ -39,9 +39,8 @@ pub(super) fn nodes_with_bad_links(reports: &BTreeMap<u64, NodeReport>) -> BTree
     for (node, report) in reports {
         healthy.extend(report.prompt_nodes.iter().filter(|other| *other != node));
     }
-    // An older version does not report its links.
-    let known = reports.iter().filter(|(_, report)| !report.prompt_nodes.is_empty());
-    known
+    reports
+        .iter()
         .filter(|(_, report)| healthy.iter().any(|other| !report.prompt_nodes.contains(other)))
         .map(|(node, _)| *node)
         .collect()
@@ -64,6 +63,5 @@ mod tests {
         assert_eq!(bad(&[(1, &[1, 3]), (3, &[1, 2, 3])]), [1], "as node 1 sees it");
         assert_eq!(bad(&[(1, &[1, 3]), (3, &[1, 3])]), [0; 0], "node 2 is down");
         assert_eq!(bad(&[(1, &[1, 3]), (2, &[2]), (3, &[1, 3])]), [2], "node 2 is far away");
-        assert_eq!(bad(&[(1, &[1, 2, 3]), (2, &[]), (3, &[1, 2, 3])]), [0; 0], "node 2 is older");
     }
 }

@@ -244,14 +244,12 @@ impl ReportCollector {
                 }
                 let report = NodeReport::decode(answer.ok()?).ok()?;
                 self.prompt_answers.lock().record(peer.id, began);
-                // Nodes of older versions do not report their time.
-                let has_clock = report.clock != 0;
-                let lead = has_clock.then(|| clock_lead(sent, report.clock, received));
+                let lead = clock_lead(sent, report.clock, received);
                 Some((peer.id, report, lead))
             }
         });
         let answers: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-        self.clock_skew.update(answers.iter().filter_map(|(_, _, lead)| *lead).collect());
+        self.clock_skew.update(answers.iter().map(|(_, _, lead)| *lead).collect());
         for (node, report, _) in &answers {
             self.command_sets.record(*node, report);
             self.other_formats.lock().insert(*node, report.data_format);

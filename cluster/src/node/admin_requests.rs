@@ -147,14 +147,10 @@ impl NodeServices {
             let text = format!("node {node} is not a member: see `durahub cluster status`");
             return Err(AdminError::Refused(text));
         }
-        let reports = self.reports.collect(&metadata).await;
-        let problem = match reports.get(&node).map(|report| report.data_format) {
-            None => Some("does not answer: start the node"),
-            Some(0) => Some("does not know this request: upgrade the node"),
-            Some(_) => None,
-        };
-        if let Some(problem) = problem {
-            return Err(AdminError::Refused(format!("node {node} {problem}")));
+        if !self.reports.collect(&metadata).await.contains_key(&node) {
+            return Err(AdminError::Refused(format!(
+                "node {node} does not answer: start the node"
+            )));
         }
         let call =
             Call { group: GroupId::METADATA, method: Method::Compact, payload: Bytes::new() };

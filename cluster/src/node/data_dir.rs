@@ -27,9 +27,7 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 
 pub use super::identity::{FORMAT, NodeIdentity, has_node};
-use super::identity::{
-    IDENTITY, LOG_FILES_FORMAT, Record, SHARDS_FORMAT, read_record, write_record,
-};
+use super::identity::{IDENTITY, Record, SHARDS_FORMAT, read_record, write_record};
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::platform;
@@ -117,24 +115,32 @@ impl DataDir {
     }
 
     /// Records that the database and the log files were created and synced. From now on, the node does not start without
-    /// them. `is_shared` is true if the database has the layout of format 3.
-    pub(crate) fn note_database(&mut self, is_shared: bool) -> io::Result<()> {
+    /// them.
+    pub(crate) fn note_database(&mut self) -> io::Result<()> {
         if self.has_log_files() {
             return Ok(());
         }
         // A node that loses its data later must not return with the same incarnation.
         let _ = fs::remove_file(self.path.join(JOINING));
-        self.set_format(if is_shared {
-            LOG_FILES_FORMAT
-        } else {
-            self.identity().format.max(SHARDS_FORMAT)
-        })
+        self.set_format(self.identity().format.max(SHARDS_FORMAT))
+    }
+
+    /// Keeps out the versions that would go on with a shared database. A log in this database must still be copied.
+    pub(crate) fn note_split(&mut self) -> io::Result<()> {
+        let identity = NodeIdentity {
+            format: self.identity().format.max(SHARDS_FORMAT),
+            ..self.identity().clone()
+        };
+        self.store(Record { identity, has_database: self.has_log_files(), ..self.record })
     }
 
     /// From now on, versions that do not know this format refuse the directory.
     pub(crate) fn set_format(&mut self, format: u32) -> io::Result<()> {
         let identity = NodeIdentity { format, ..self.identity().clone() };
-        let record = Record { identity, has_database: true, ..self.record };
+        self.store(Record { identity, has_database: true, ..self.record })
+    }
+
+    fn store(&mut self, record: Record) -> io::Result<()> {
         store_record(&self.path, &record)?;
         self.record = record;
         Ok(())
@@ -411,7 +417,7 @@ mod tests {
         fs::create_dir_all(directory.database().join("1")).unwrap();
         fs::write(directory.database().join("1/db"), "rows").unwrap();
         fs::write(directory.database().join("current"), "1").unwrap();
-        directory.note_database(true).unwrap();
+        directory.note_database().unwrap();
         drop(directory);
         assert_eq!(missing_file_of(dir.path()), dir.path().join("log/manifest"));
         segments::SegmentLog::create(&dir.path().join("log"), 100).unwrap();

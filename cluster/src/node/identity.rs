@@ -19,17 +19,17 @@ use crate::transport::PROTOCOL;
 /// Formats 5 to 7, 9 and 10 add no files. But an older version would misread their rows and their log, and must refuse them.
 pub const FORMAT: u32 = 10;
 
-/// Newest format of the release that has the baseline command set.
+/// Newest format of the release that has the baseline command set. A node that knows nothing about the other members begins with it,
+/// so that it can still be rolled back.
 pub(super) const BASELINE_FORMAT: u32 = 9;
 
 /// First format that may have cold files.
 pub(crate) const COLD_FORMAT: u32 = 8;
 
-/// First format with one database per shard. A node that knows nothing about the other members begins with it, so that it can still
-/// be rolled back.
+/// First format with one database per shard.
 pub(super) const SHARDS_FORMAT: u32 = 4;
 
-/// First format in which the Raft log has its own files. An older directory gets it at the next start.
+/// First format in which the Raft log has its own files.
 pub(super) const LOG_FILES_FORMAT: u32 = 3;
 
 /// Name of the file that stores the identity of the node.

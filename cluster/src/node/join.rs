@@ -23,8 +23,7 @@ use crate::error::StartError;
 use crate::hash::mix;
 use crate::metadata::Metadata;
 use crate::node::data_dir::{DataDir, NodeIdentity};
-use crate::node::formats::needed_format;
-use crate::node::identity::{FORMAT, SHARDS_FORMAT};
+use crate::node::identity::{BASELINE_FORMAT, FORMAT};
 use crate::peer::PeerError;
 
 /// Time limit for joining a cluster.
@@ -62,7 +61,7 @@ pub(crate) async fn determine_identity(
     }
     Ok(NodeIdentity {
         // Other members may have an older version.
-        format: if config.options.initial_members.len() > 1 { SHARDS_FORMAT } else { FORMAT },
+        format: if config.options.initial_members.len() > 1 { BASELINE_FORMAT } else { FORMAT },
         cluster: cluster_of_list.unwrap_or_else(|| format!("{:016x}{:016x}", random(), random())),
         node,
         partitions: config.partitions,
@@ -197,10 +196,8 @@ async fn join(config: &NodeConfig, incarnation: u64) -> Result<NodeIdentity, Sta
                         let members = answer.members.into_iter();
                         address_book.extend(members.map(|member| (member.node, member.address)));
                     }
-                    let has_cold_tables = !config.options.cold_tables.is_empty();
-                    let format = needed_format(answer.data_format, has_cold_tables);
                     return Ok(NodeIdentity {
-                        format: format.max(SHARDS_FORMAT),
+                        format: answer.data_format.clamp(BASELINE_FORMAT, FORMAT),
                         cluster: answer.cluster,
                         node: answer.node,
                         partitions: answer.partitions,

@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use durahub_proto::peer::{
@@ -172,9 +171,7 @@ impl PeerService for NodeServices {
         Box::pin(async move {
             let (path, context) =
                 (self.incoming_snapshot_path(group)?, &self.find(group)?.inner.context);
-            let may_roll_back =
-                context.common_command_set.load(Ordering::Acquire) < context.machine.command_set();
-            let incoming = context.snapshot_admission.begin(group, path, may_roll_back).await;
+            let incoming = context.snapshot_admission.begin(group, path).await;
             incoming.map_err(|error| self.failed(error.to_string()))
         })
     }

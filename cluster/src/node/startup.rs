@@ -12,7 +12,6 @@ use crate::machine::GroupId;
 use crate::metadata::Metadata;
 use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
-use crate::node::formats::allow_moves;
 use crate::node::identity::COLD_FORMAT;
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
@@ -20,7 +19,7 @@ use crate::raft::group::ReplicaContext;
 use crate::store::disk::DiskEngine;
 use crate::store::log::flusher::Flusher;
 use crate::store::memory::MemoryEngine;
-use crate::store::sled::STARTS;
+use crate::store::sled::{MissingSpace, STARTS, SharedDatabase};
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, is_damaged, is_full, keys};
 
@@ -50,12 +49,19 @@ pub(crate) async fn open_store(
         let mut engine: Arc<dyn KeyValueEngine> = Arc::new(MemoryEngine::default());
         if let Some(data_dir) = data_dir {
             let (path, options) = (path.clone(), config.database_options(partitions));
+            let data = path.clone();
+            if let Some(shared) =
+                spawn_blocking(move || SharedDatabase::open(&data, options)).await??
+            {
+                data_dir.note_split()?;
+                spawn_blocking(move || shared.split()).await??;
+            }
             let open = if data_dir.has_log_files() { DiskEngine::open } else { DiskEngine::create };
             let disk = spawn_blocking(move || open(&path, options)).await??;
-            data_dir.note_database(disk.disk_space().is_some_and(|it| it.has_shared_database()))?;
+            data_dir.note_database()?;
             // A start can repeat the installation of a snapshot, which must not fill the database.
             if data_dir.identity().format >= COLD_FORMAT {
-                allow_moves(&disk);
+                disk.cold_tier().inspect(|cold| cold.allow_moves());
             }
             engine = Arc::new(spawn_blocking(move || disk.delete_old_log().map(|()| disk)).await??);
         }
@@ -63,9 +69,10 @@ pub(crate) async fn open_store(
         log_ends.map_or(Ok(()), |path| flusher.log_ends().open(&path))?;
         Ok((engine, Arc::new(flusher)))
     };
-    open.await.map_err(|cause: io::Error| match is_full(&cause) {
-        true => StartError::Full { path },
-        false => StartError::Broken { path, cause },
+    open.await.map_err(|cause: io::Error| match cause.downcast::<MissingSpace>() {
+        Ok(MissingSpace { mib }) => StartError::NoRoomToSplit { path, mib },
+        Err(cause) if is_full(&cause) => StartError::Full { path },
+        Err(cause) => StartError::Broken { path, cause },
     })
 }
 
@@ -171,8 +178,8 @@ mod tests {
     #[tokio::test]
     async fn log_of_an_older_version_moves_out_of_the_database() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-        let open_database = || sled::open(dir.path(), DatabaseOptions::for_test(2)).unwrap();
+        let open_database =
+            || sled::SledEngine::open(dir.path(), DatabaseOptions::for_test(2)).unwrap();
         let record = |index: u64| (keys::record(1, index), Some(vec![index as u8; 4000]));
         let mut log: WriteBatch = (0..2500).map(record).collect();
         log.push((keys::pointer(keys::VOTE, 1), Some(b"vote".to_vec())));
@@ -204,7 +211,7 @@ mod tests {
             }
             flusher.close();
             engine.close();
-            assert_eq!(DataDir::read_identity(dir.path()).unwrap().unwrap().format, 3);
+            assert_eq!(DataDir::read_identity(dir.path()).unwrap().unwrap().format, 4);
         }
         assert!(open_database().keys(KeySpace::Log, &(vec![]..vec![0xff]), 1).unwrap().is_empty());
     }

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::admission::{AdmissionClass, Refusal};
+use crate::admission::AdmissionClass;
 use crate::backup::export::Exports;
 use crate::error::Error;
 use crate::machine::{GroupId, NO_ROWS, Rows};
@@ -46,8 +46,6 @@ const LIFECYCLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a proposal is repeated on a new leader that no quorum has confirmed yet.
 const CONFIRMATION_PAUSE: Duration = Duration::from_millis(2);
-/// A refused deletion needs an operator, so an earlier attempt is useless.
-const DELETION_RETRY: Duration = Duration::from_secs(30);
 
 /// Handle of one Raft group on this node. All clones refer to the same group. `M` is the [`StateMachine`](crate::StateMachine).
 pub struct Partition<M = ()> {
@@ -232,18 +230,6 @@ impl<M: 'static> Partition<M> {
         }
     }
 
-    fn admit(&self, class: AdmissionClass) -> Result<(), Refusal> {
-        let context = &self.inner.context;
-        if class == AdmissionClass::Deletion
-            && let Some(reason) = context.engine.disk_space().and_then(|it| it.deletion_obstacle())
-        {
-            let reason =
-                format!("node {} deletes no more instances, because {reason}", context.node);
-            return Err(Refusal { reason, retry: DELETION_RETRY });
-        }
-        (context.admit)(class)
-    }
-
     async fn propose_once(
         &self,
         command: Bytes,
@@ -257,7 +243,7 @@ impl<M: 'static> Partition<M> {
         }
         let replica = self.active_replica()?;
         if let ProposalKind::Machine(class) = kind
-            && let Err(refusal) = self.admit(class)
+            && let Err(refusal) = (self.inner.context.admit)(class)
             // Only the leader may refuse a command because of a lack of disk or memory. Any other node must answer "not
             // leader".
             && matches!(*inner.leadership.borrow(), Leadership::Leader { .. })

@@ -232,7 +232,7 @@ pub trait PeerService: Send + Sync + 'static {
     fn begin_snapshot(&self, group: GroupId) -> BoxFuture<'_, Result<IncomingSnapshot, PeerError>> {
         Box::pin(async move {
             let admission = SnapshotAdmission::new(Arc::new(MemoryEngine::default()));
-            let incoming = admission.begin(group, self.incoming_snapshot_path(group)?, true).await;
+            let incoming = admission.begin(group, self.incoming_snapshot_path(group)?).await;
             incoming.map_err(|error| PeerError::Failed { peer: 0, reason: error.to_string() })
         })
     }

@@ -95,7 +95,7 @@ fn open_database(
     if crate::testing::simulated_host().is_some() {
         return Ok(Box::new(super::journal::JournalEngine::open(directory, options)?));
     }
-    super::sled::open(directory, options)
+    Ok(Box::new(super::sled::SledEngine::open(directory, options)?))
 }
 
 fn segment_bytes() -> usize {

@@ -101,11 +101,6 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Returns `None` if a write must wait.
     fn try_begin_write(&self) -> Option<WriteSlot>;
 
-    /// Returns false if the deletion of surplus chunks would fill the disk.
-    fn may_delete_chunks(&self) -> bool {
-        true
-    }
-
     /// Adapts the reserve to the rows. See [`Reserve::resize`](super::reserve::Reserve::resize).
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()>;
 
@@ -123,21 +118,8 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// file can still contain deleted rows.
     fn compact_all(&self) -> io::Result<io::Result<()>>;
 
-    /// Whether rows are in the layout of format 3 and older.
-    fn has_shared_database(&self) -> bool {
-        false
-    }
-
-    /// Allows a compaction to replace the shared database. Older versions cannot open the directory afterwards.
-    fn allow_split(&self) {}
-
     /// Returns the reason why the engine cannot compact all rows now, and the remedy.
     fn obstacle(&self) -> Option<String>;
-
-    /// Returns the reason why further deletions would fill the disk, and the remedy.
-    fn deletion_obstacle(&self) -> Option<String> {
-        None
-    }
 
     /// Ends a running compaction and all waits for one, because the node stops.
     fn stop(&self);

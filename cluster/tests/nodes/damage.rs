@@ -149,3 +149,18 @@ async fn damaged_replicas_are_fetched_again() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_stops_at_a_command_of_a_later_version() {
+    let (report, mut faults) = tokio::sync::mpsc::unbounded_channel();
+    let mut config = config(Storage::Memory, 1);
+    config.options.fault = FaultHook::new(move |message| drop(report.send(message.to_owned())));
+    let node = Node::start(config, Arc::new(Counters::default())).await.unwrap();
+    let partition = node.group(GroupId(1)).clone();
+    propose(&partition, "add a 1").await;
+
+    let later = tokio::spawn(async move { partition.propose("later".into()).await });
+    let fault = within("the node reports a fault", faults.recv()).await.unwrap();
+    assert!(fault.contains("in partition 1: a later version has written it"), "{fault}");
+    later.abort();
+}

@@ -87,7 +87,7 @@ pub struct OpenActivity {
     /// Time at which the activity was scheduled, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub since: i64,
-    /// Id of the history event that has scheduled the activity. Older versions never set this field.
+    /// Id of the history event that has scheduled the activity.
     #[prost(int32, optional, tag = "4")]
     pub task_id: Option<i32>,
 }

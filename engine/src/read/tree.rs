@@ -54,13 +54,13 @@ pub struct TreeNode {
     #[prost(uint64, optional, tag = "4")]
     pub more: Option<u64>,
     /// True in two cases: the orchestration is active and its termination was requested, or a recursive termination has
-    /// ended it. In the second case its descendants may still be running. Older versions always send false.
+    /// ended it. In the second case its descendants may still be running.
     #[prost(bool, tag = "5")]
     pub terminating: bool,
     /// Set if the orchestration has had earlier generations. [`GetChildren`](super::GetChildren) finds their children.
     #[prost(message, optional, tag = "6")]
     pub earlier: Option<EarlierGenerations>,
-    /// The parent of the orchestration. Older versions never set this field.
+    /// The parent of the orchestration.
     #[prost(message, optional, tag = "7")]
     pub parent: Option<ParentRef>,
     /// Whether a termination would drop an activity that the orchestration has not awaited.

@@ -59,9 +59,6 @@ pub fn filter_last_turn(
         let removed = actions.extract_if(.., |it| nondeterminism_in(it).is_none()).collect();
         return Some(FilteredTurn { replay_error: Some(error), removed });
     }
-    if is_renumbered(actions) {
-        return None;
-    }
     let (end_id, end) = actions.iter().find_map(|action| Some((action.id, end_of(action)?)))?;
     let error = end.failure_details.clone().filter(may_come_from_replay);
     if error.is_none() && !actions.iter().any(|action| request_of(action).is_some()) {
@@ -125,7 +122,7 @@ pub fn misplaced_action(
 ) -> Option<TaskFailureDetails> {
     let at = turn.at();
     let record = read::active(view, &at, turn.generation).filter(|it| !it.is_terminating())?;
-    if is_renumbered(actions) || has_only_new_ids(view, &at, &record, actions) {
+    if has_only_new_ids(view, &at, &record, actions) {
         return None;
     }
     let history = History::read(view, &at, &record);
@@ -164,17 +161,6 @@ fn has_only_new_ids(
     let has_request = highest_id > 0;
     let is_whole_history = last_events.len() == record.history().events() as usize;
     (has_request || is_whole_history) && actions.iter().all(|action| action.id > highest_id)
-}
-
-/// Whether a turn continues as new, and has the ids 0 to n. The provider of commit 5aba2fea numbers each such turn from 0,
-/// whatever ids the history has. All its actions are new.
-///
-/// No SDK repeats a request in this shape. Python and JavaScript number from 1. Go and .NET replay the whole history before
-/// they answer. Java does neither, so the gateway leaves a gap before its last id.
-fn is_renumbered(actions: &[OrchestratorAction]) -> bool {
-    let end = actions.last().and_then(end_of);
-    end.is_some_and(|end| end.orchestration_status() == OrchestrationStatus::ContinuedAsNew)
-        && actions.iter().zip(0..).all(|(action, position)| action.id == position)
 }
 
 fn end_of(action: &OrchestratorAction) -> Option<&CompleteOrchestrationAction> {

@@ -31,7 +31,7 @@ impl Level {
     #[must_use]
     pub fn refuses(self, class: AdmissionClass) -> bool {
         match class {
-            AdmissionClass::Always | AdmissionClass::Deletion => false,
+            AdmissionClass::Always => false,
             AdmissionClass::Growth => self >= Level::Critical,
             AdmissionClass::NewWork => self >= Level::Low,
         }

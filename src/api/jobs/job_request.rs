@@ -24,7 +24,6 @@ pub(crate) const DEFAULT_RATE: u32 = 200;
 pub(crate) const RATE_MAX: u32 = 10_000;
 
 /// A request for a job.
-// An older server refuses the options of repairs, so the command line sends them only if they are set.
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct JobRequest {

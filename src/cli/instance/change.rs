@@ -20,7 +20,7 @@ use crate::api::actions::{
 use crate::api::model::{Action, Ending};
 use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::{json, output};
+use crate::cli::output;
 use crate::input::{file, payload};
 
 /// The rest of a message is for the other fields of the request.
@@ -162,7 +162,8 @@ impl Target {
         let answer = InstanceControlServiceClient::new(self.connection.clone())
             .cancel_instance(request)
             .await;
-        let answer = json::answer_of(answer).map_err(|mut failure| {
+        let answer = answer.map(tonic::Response::into_inner).map_err(|status| {
+            let mut failure = Failure::from(status);
             if failure.error_reason == Some(ErrorReason::InstanceEnded) {
                 failure.reason = Reason::Unchanged;
             }
@@ -194,17 +195,11 @@ impl Target {
             .get_waiting_reasons(question)
             .await
         {
-            Err(status) if no_handler || (recursive && has_ended) => {
+            Err(status) if recursive && has_ended => {
                 return Err(Failure::from(status).into());
             }
             answer => answer.map(tonic::Response::into_inner).unwrap_or_default(),
         };
-        if no_handler && !notes.knows_no_handler {
-            let text = "this server is too old for --no-handler; upgrade the server";
-            return Err(Failure::new(Reason::Refused, text)
-                .because(ErrorReason::NotSupported)
-                .into());
-        }
         if notes.stores_termination {
             self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
             output::note(LATE_STOP_NOTE);
@@ -265,7 +260,7 @@ impl Target {
         let answer =
             HandlerServiceClient::new(self.connection.clone()).waive_handler(request).await;
         let own::WaiveHandlerResponse { handler_id, was_waived, warnings } =
-            json::answer_of(answer)?;
+            answer.map_err(Failure::from)?.into_inner();
         warnings.iter().for_each(|warning| output::note(warning));
         if was_waived {
             let handler = output::escape_controls(&handler_id);

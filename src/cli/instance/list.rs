@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use durahub_proto::own;
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{ErrorReason, own};
 use serde_json::{Value, json};
 
 use super::read::Reconnect;
@@ -24,12 +24,6 @@ use crate::input::words::exactly;
 const PAGE_MAX: usize = 1000;
 /// With `--watch`, the command reads the list again after this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of the newest `InstanceFilter` field that this command needs. Older servers do not support `--parent`,
-/// `--idle-for` or newest-first order.
-const NEEDED_FILTER_FIELD: u32 = 11;
-
-/// Number of the `InstanceFilter` field for the words of a filter.
-const QUERY_FIELD: u32 = 12;
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct ListArgs {
@@ -198,7 +192,6 @@ async fn read_list(
     }
     let prefix = args.prefix.clone().unwrap_or_default();
     let newest_first = !args.oldest_first && prefix.is_empty();
-    let needs_new_server = newest_first || args.idle_for.is_some() || args.parent.is_some();
     let mut rpc = InstanceServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
     let limit = if args.all { usize::MAX } else { args.limit };
     let mut request = own::ListInstancesRequest {
@@ -228,20 +221,6 @@ async fn read_list(
     while instances.len() < limit {
         request.page_size = (limit - instances.len()).min(PAGE_MAX) as i32;
         let page = rpc.list_instances(request.clone()).await?.into_inner();
-        // An older server ignores the newer fields of the filter.
-        if page.newest_filter_field < NEEDED_FILTER_FIELD && needs_new_server {
-            let text = "the server has an older version: it ignores --parent and --idle-for, and it lists the oldest \
-                        instances first; update the server, or use --oldest-first";
-            return Err(Failure::new(Reason::Refused, text)
-                .because(ErrorReason::NotSupported)
-                .into());
-        }
-        if page.newest_filter_field < QUERY_FIELD && !args.words.is_empty() {
-            let text = "the server has an older version, which ignores FILTER; update the server, or use the options";
-            return Err(Failure::new(Reason::Refused, text)
-                .because(ErrorReason::NotSupported)
-                .into());
-        }
         // The notes of an empty first page name near matches, which a later match makes wrong.
         if request.after.is_empty() || !page.instances.is_empty() {
             notes = page.notes;

@@ -10,7 +10,7 @@ use super::{Input, StatusName};
 use crate::api::changes::{EventRequest, StartRequest};
 use crate::api::model::{Action, SentEvent};
 use crate::cli::connect::Output;
-use crate::cli::failure::{Failure, Reason, error_reason};
+use crate::cli::failure::{Failure, Reason};
 use crate::cli::values::{parse_json, parse_tag};
 use crate::cli::{json, output};
 
@@ -82,7 +82,7 @@ pub(super) async fn run(mut target: Target, args: RaiseArgs) -> anyhow::Result<(
             // An ended instance has the same exit code as without a key.
             Err(status)
                 if matches!(
-                    error_reason(&status),
+                    ErrorReason::stated_in(&status),
                     Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating)
                 ) =>
             {

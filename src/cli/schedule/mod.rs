@@ -12,7 +12,7 @@ use tonic::Code;
 
 use self::settings::{Settings, overlap_parser, to_nanos};
 use super::connect::{ChangesData, Output, ServerArgs};
-use super::failure::{Failure, Reason, error_reason};
+use super::failure::{Failure, Reason};
 use super::output;
 use super::values::Boundary;
 use crate::input::cron;
@@ -202,7 +202,8 @@ pub(super) async fn run(
         ScheduleCommand::Delete(Name { name }) => {
             if let Err(status) = rpc.delete_schedule(own::ScheduleName { name: name.clone() }).await
             {
-                let is_gone = error_reason(&status) == Some(ErrorReason::ScheduleNotFound);
+                let is_gone =
+                    ErrorReason::stated_in(&status) == Some(ErrorReason::ScheduleNotFound);
                 Failure::from(status).unless(server.idempotent && is_gone)?;
             }
             return match format {

@@ -1,6 +1,5 @@
 //! Deletes the runs that a new start or a next run has replaced. Each has the retention time of its own status, from its own end.
 
-use durahub_cluster::AdmissionClass::Deletion;
 use durahub_cluster::Error;
 
 use super::pace::Pace;
@@ -33,8 +32,7 @@ impl RetentionTask {
             if !self.still_applies(rule).await? {
                 return Ok(None);
             }
-            let commands =
-                (0..count).map(|_| partition.propose_if_admitted(command.clone(), Deletion));
+            let commands = (0..count).map(|_| partition.propose(command.clone()));
             let replies = futures::future::try_join_all(commands).await?;
             let has_deleted =
                 |reply| matches!(decode_answer(reply), Some(Ok(Reply::Purged { count: 1.. })));

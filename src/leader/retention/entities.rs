@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use durahub_cluster::AdmissionClass::Deletion;
 use durahub_cluster::{Error, GroupId};
 
 use super::pace::Pace;
@@ -148,10 +147,7 @@ impl Expiry<'_> {
             read_local(partition, move |view| idle_and_needed(view, hub, &ids, idle_since)).await?;
         let proposals = idle.chunks(STEP).map(|ids| {
             let command = ExpireEntities { hub, instances: ids.to_vec(), idle_since };
-            partition.propose_if_admitted(
-                partition.encode_upkeep(Command::ExpireEntities(command)),
-                Deletion,
-            )
+            partition.propose(partition.encode_upkeep(Command::ExpireEntities(command)))
         });
         let mut deleted = 0;
         for reply in futures::future::try_join_all(proposals).await? {

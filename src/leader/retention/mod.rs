@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_cluster::AdmissionClass::Deletion;
 use durahub_cluster::{Error, GroupId};
 use durahub_proto::wire::OrchestrationStatus;
 use tokio::sync::watch;
@@ -280,7 +279,7 @@ impl RetentionTask {
             ..Default::default()
         });
         let command = partition.encode(command, &InstanceSizes::DEFAULT);
-        match decode_answer(partition.propose_if_admitted(command, Deletion).await?) {
+        match decode_answer(partition.propose(command).await?) {
             Some(Ok(Reply::Purged { count })) => {
                 self.metrics.for_hub(hub).removed.increment(count.into());
                 Ok(count as usize)
@@ -314,9 +313,7 @@ impl RetentionTask {
                 .is_none()
         {
             let command = Command::Waive(Waive { at, handled: instance.to_owned() });
-            partition
-                .propose_if_admitted(partition.encode(command, &InstanceSizes::DEFAULT), Deletion)
-                .await?;
+            partition.propose(partition.encode(command, &InstanceSizes::DEFAULT)).await?;
         }
         Ok(())
     }

@@ -39,22 +39,23 @@ async fn node_that_replaces_a_dead_one_writes_its_first_snapshot_to_cold_files()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_that_has_compacted_moves_its_rows_when_the_last_member_answers() {
+async fn rows_move_while_the_last_member_of_a_new_cluster_has_not_started() {
     let mut cluster = prepare_cluster().await;
     cluster.start_nodes(1..=2).await;
     run_orders(&cluster.client(1)).await;
     compact(cluster.node(1), 1);
-    assert!(!has_cold_orders(&cluster, 1));
-    assert_eq!(cluster.node(1).metric(WAITING).await, 1.0);
+    assert!(has_cold_orders(&cluster, 1));
+    assert_eq!(cluster.node(1).metric(WAITING).await, 0.0);
+    assert_eq!(format_of(&cluster.data(1)), 9, "node 3 may have the previous version");
     let [reason] = wait_reasons(&cluster).try_into().unwrap();
     assert!(
-        reason.starts_with("cold rows") && reason.contains("node 3, whose version"),
+        reason.starts_with("the features") && reason.contains("node 3, whose version"),
         "{reason}"
     );
 
     cluster.restart(3).await;
-    until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, 1)).await;
-    assert_eq!((wait_reasons(&cluster), cluster.node(1).metric(WAITING).await), (Vec::new(), 0.0));
+    until_time(CLUSTER_LIMIT, "the format rises", async || format_of(&cluster.data(1)) == 10).await;
+    assert_eq!(wait_reasons(&cluster), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

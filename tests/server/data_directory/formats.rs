@@ -429,7 +429,7 @@ async fn assert_opens_whole(name: &str) -> TestServer {
         let found = read_everything(&server).await;
         found.iter().zip(&expected).for_each(|(found, expected)| assert_eq!(found, expected));
         assert_eq!(found.len(), expected.len());
-        until("the database is split", async || !data.join("sled/current").exists()).await;
+        assert!(!data.join("sled/current").exists(), "the database is split");
     }
     for hub in HUBS {
         finish_instances(&server.client_in(hub)).await;

@@ -211,13 +211,7 @@ impl Partition {
             let (progress, node) = (replica.group.progress(), self.inner.context.node);
             let is_member = progress.voters.contains(&node) || progress.learners.contains(&node);
             let known = (progress.membership_term, progress.membership_index);
-            let term = match request.leader_term {
-                // Older versions send no term in this request. In this case, only the log indexes of the memberships
-                // are compared.
-                0 => progress.membership_term,
-                term => term,
-            };
-            let requested = (term, request.membership_index);
+            let requested = (request.leader_term, request.membership_index);
             if known > requested || (known == requested && is_member) {
                 return refuse("this node knows a later membership of the partition".into());
             }

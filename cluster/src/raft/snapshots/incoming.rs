@@ -4,7 +4,7 @@
 //! The node checks and measures a snapshot while it arrives. If the snapshot does not fit, the node still reads it to its end,
 //! so that it can say how much space it needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
@@ -34,8 +34,6 @@ pub(crate) struct SnapshotAdmission {
     engine: Arc<dyn KeyValueEngine>,
     turn: Arc<Semaphore>,
     refused: Mutex<BTreeMap<GroupId, Refused>>,
-    /// The groups whose last snapshot has not fitted as a plain file.
-    must_compress: Mutex<BTreeSet<GroupId>>,
 }
 
 /// A snapshot that did not fit.
@@ -48,19 +46,14 @@ struct Refused {
 
 impl SnapshotAdmission {
     pub(crate) fn new(engine: Arc<dyn KeyValueEngine>) -> Arc<Self> {
-        let (turn, (refused, must_compress)) = (Arc::new(Semaphore::new(1)), Default::default());
-        Arc::new(Self { engine, turn, refused, must_compress })
+        Arc::new(Self { engine, turn: Arc::new(Semaphore::new(1)), refused: Mutex::default() })
     }
 
     /// Waits for the turn of a snapshot. Without `path`, the snapshot stays in memory.
-    ///
-    /// An older version cannot repeat an interrupted installation from a compressed file. So while `may_roll_back`, the node
-    /// compresses only if it must.
     pub(crate) async fn begin(
         self: &Arc<Self>,
         group: GroupId,
         path: Option<PathBuf>,
-        may_roll_back: bool,
     ) -> io::Result<IncomingSnapshot> {
         let refused = self.refused.lock().get(&group).copied();
         if let Some((space, refused)) = self.engine.disk_space().zip(refused)
@@ -75,14 +68,7 @@ impl SnapshotAdmission {
         let Ok(Ok(turn)) = turn else {
             return Err(io::Error::other("the node is installing another snapshot"));
         };
-        let is_compressed = !may_roll_back || self.must_compress.lock().contains(&group);
-        Ok(IncomingSnapshot {
-            admission: Arc::clone(self),
-            _turn: turn,
-            group,
-            path,
-            is_compressed,
-        })
+        Ok(IncomingSnapshot { admission: Arc::clone(self), _turn: turn, group, path })
     }
 
     /// Says how much space the node lacks for all refused snapshots.
@@ -105,7 +91,6 @@ pub struct IncomingSnapshot {
     _turn: OwnedSemaphorePermit,
     group: GroupId,
     path: Option<PathBuf>,
-    is_compressed: bool,
 }
 
 impl IncomingSnapshot {
@@ -132,13 +117,10 @@ impl IncomingSnapshot {
             source,
             space: engine.disk_space(),
             file: Some(file),
-            is_compressed: self.is_compressed,
             block: Vec::new(),
             bytes: 0,
         };
-        if self.is_compressed {
-            copy.write(MAGIC)?;
-        }
+        copy.write(MAGIC)?;
         let rows = measure_rows(engine, &mut copy)?;
         // The transport checks its own checksum at the end of the stream.
         io::copy(&mut copy, &mut io::sink())?;
@@ -150,15 +132,8 @@ impl IncomingSnapshot {
             && space.replacement_bytes(self.group.0, rows) <= space.snapshot_budget()
         {
             admission.refused.lock().remove(&self.group);
-            admission.must_compress.lock().remove(&self.group);
             space.set_snapshot(copy.bytes, rows.hot);
             return Ok(());
-        }
-        if !self.is_compressed {
-            admission.must_compress.lock().insert(self.group);
-            return Err(io::Error::other(
-                "the plain snapshot does not fit; the node compresses the next one",
-            ));
         }
         // The file must not count against the budget in the message.
         copy.discard()?;
@@ -195,7 +170,6 @@ struct FileCopy<'a> {
     space: Option<&'a dyn DiskSpace>,
     /// `None` after the file has exceeded the budget.
     file: Option<File>,
-    is_compressed: bool,
     block: Vec<u8>,
     /// The size that the file has, or would have.
     bytes: u64,
@@ -204,8 +178,8 @@ struct FileCopy<'a> {
 impl FileCopy<'_> {
     fn write_block(&mut self) -> io::Result<()> {
         match std::mem::take(&mut self.block) {
-            block if self.is_compressed && !block.is_empty() => self.write(&compress_block(&block)),
-            block => self.write(&block),
+            block if block.is_empty() => Ok(()),
+            block => self.write(&compress_block(&block)),
         }
     }
 

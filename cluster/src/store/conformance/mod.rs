@@ -28,13 +28,6 @@ impl TestEngine {
         Self::in_directory(tempfile::tempdir().unwrap())
     }
 
-    /// An engine with the database of format 3.
-    fn shared_disk() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(dir.path().join("sled/1")).unwrap();
-        Self::in_directory(dir)
-    }
-
     fn cold() -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { engine: Arc::new(MovingEngine::open(dir.path())), dir: Some(dir) }

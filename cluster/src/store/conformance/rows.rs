@@ -388,16 +388,6 @@ fn repetitive_rows_are_stored_compressed() {
     }
 }
 
-/// The previous version could not read such rows after a rollback.
-#[test]
-fn long_row_in_a_shared_database_is_not_compressed() {
-    let fixture = TestEngine::shared_disk();
-    let rows = fixture.rows(1);
-    rows.write(Changes::from([(b"a".to_vec(), Some(vec![7; 9000].into()))]), Vec::new());
-    rows.flush_buffer().unwrap();
-    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 3 + 3);
-}
-
 #[test]
 fn reader_does_not_wait_for_the_installation_of_a_snapshot() {
     let fixture = TestEngine::memory();

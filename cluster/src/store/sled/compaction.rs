@@ -196,7 +196,7 @@ impl<'a> Compaction<'a, '_> {
             let Some((last, _)) = rows.last() else { return Ok(()) };
             start = [&last[..], &[0]].concat();
             let rows = self.move_rows(space, rows)?;
-            self.append(&**to, rows)?;
+            self.append(to, rows)?;
             self.check_space()?;
             if self.shard.changed.lock().as_ref().map_or(0, BTreeSet::len) > CHANGED_KEYS_LIMIT {
                 self.copy_changed()?;
@@ -223,7 +223,7 @@ impl<'a> Compaction<'a, '_> {
     /// room only for the estimate. A copy above it therefore writes the keys first, and the pages split without their values.
     ///
     /// Other copies do not, because such a page needs one read for each row.
-    fn append(&mut self, to: &dyn Table, rows: Vec<Row>) -> io::Result<()> {
+    fn append(&mut self, to: &Table, rows: Vec<Row>) -> io::Result<()> {
         let bytes: usize = rows.iter().map(|(key, value)| key.len() + value.len()).sum();
         if self.bytes > copy_bytes(self.copied) && bytes > rows.len() * LARGE_ROW_BYTES {
             rows.iter().try_for_each(|(key, _)| to.set(key, Some(IVec::default())))?;

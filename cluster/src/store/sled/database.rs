@@ -14,40 +14,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use durahub_real_sync::BeforeSync;
 use parking_lot::Mutex;
-use sled::Db;
+use sled::{Db, Tree};
 
 use super::blobs::Blobs;
 use super::directories::ROWS;
-use super::table::{Table, TreeTable};
+use super::table::Table;
 use super::tree::to_io;
 use crate::store::files::{self, sync_dir};
 use crate::store::{KeySpace, damaged, with_remedy};
 use crate::{host, platform};
 
-/// Interval of sled's own thread, which moves the remaining pages out of parts of the file that are mostly unused.
-const CLEANER_INTERVAL_MS: u64 = 200;
-
-/// Who frees the space of deleted rows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sharing {
-    /// The database has one shard, and a compaction replaces it.
-    OneShard,
-    /// The database has all shards, and the disk may be too small for a copy. So sled's own thread runs, and deletions
-    /// hardly enlarge the file. But this thread seldom returns space to the disk, and it syncs while the node is idle.
-    AllShards,
-}
-
-pub(super) type Tables = BTreeMap<KeySpace, Arc<dyn Table>>;
-
 pub(super) struct Database {
     db: Db,
-    tables: Tables,
+    tables: BTreeMap<KeySpace, Table>,
     directory: PathBuf,
     file: File,
     blobs: Arc<Blobs>,
     /// sled also syncs by itself, and then overwrites the pages that a blob has replaced.
     _before_sync: BeforeSync,
-    pub(super) sharing: Sharing,
     /// Number of finished writes.
     writes: AtomicU64,
     /// Number of durable writes, or the first failure. After a failure, a sync could succeed without the data.
@@ -55,26 +39,11 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// Opens or creates the database of a shard in `directory`, and syncs it.
+    /// Opens or creates a database in `directory`, and syncs it.
     pub(super) fn open(
         directory: &Path,
         spaces: &[KeySpace],
         cache_bytes: u64,
-    ) -> io::Result<Self> {
-        Self::open_with(directory, cache_bytes, Sharing::OneShard, |db| {
-            let mut tables = Tables::new();
-            for space in spaces {
-                tables.insert(*space, Arc::new(TreeTable::open(db, *space)?));
-            }
-            Ok(tables)
-        })
-    }
-
-    pub(super) fn open_with(
-        directory: &Path,
-        cache_bytes: u64,
-        sharing: Sharing,
-        open_tables: impl FnOnce(&Db) -> io::Result<Tables>,
     ) -> io::Result<Self> {
         // Windows cannot lock a file that is open only for appends.
         let file = files::open(
@@ -89,7 +58,7 @@ impl Database {
         // A killed process may have left unsynced writes. sled will overwrite the pages that they have replaced.
         blobs.sync()?;
         file.sync_data()?;
-        let db = match open_sled(directory, cache_bytes, sharing) {
+        let db = match open_sled(directory, cache_bytes) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 remove_derived_files(directory)?;
                 tracing::warn!(
@@ -97,23 +66,30 @@ impl Database {
                     %error,
                     "the database does not open, so the node builds its page table again"
                 );
-                open_sled(directory, cache_bytes, sharing)?
+                open_sled(directory, cache_bytes)?
             }
             opened => opened?,
         };
-        let tables = open_tables(&db)?;
+        let open_table = |space: &KeySpace| Ok((*space, Table::open(&db, *space)?));
+        let tables = spaces.iter().map(open_table).collect::<io::Result<_>>()?;
         db.flush().map_err(to_io)?;
         file.sync_all()?;
         sync_dir(directory)?;
         directory.parent().map_or(Ok(()), sync_dir)?;
         let (writes, synced) = (AtomicU64::new(0), Mutex::new(Ok(0)));
         let directory = directory.to_owned();
-        Ok(Self { db, tables, directory, file, blobs, _before_sync, sharing, writes, synced })
+        Ok(Self { db, tables, directory, file, blobs, _before_sync, writes, synced })
     }
 
-    pub(super) fn table(&self, space: KeySpace) -> io::Result<&Arc<dyn Table>> {
+    pub(super) fn table(&self, space: KeySpace) -> io::Result<&Table> {
         let table = self.tables.get(&space);
         table.ok_or_else(|| io::Error::other(format!("{space:?} does not exist in this database")))
+    }
+
+    /// Returns a tree that is no table, without creating it.
+    pub(super) fn existing_tree(&self, name: &[u8]) -> io::Result<Option<Tree>> {
+        let exists = self.db.tree_names().iter().any(|it| it == name);
+        exists.then(|| self.db.open_tree(name).map_err(to_io)).transpose()
     }
 
     /// Must be called after each write to a table. Otherwise the next sync may do nothing.
@@ -166,10 +142,10 @@ impl Database {
     }
 }
 
-fn open_sled(directory: &Path, cache_bytes: u64, sharing: Sharing) -> io::Result<Db> {
-    let interval = (sharing == Sharing::AllShards).then_some(CLEANER_INTERVAL_MS);
+fn open_sled(directory: &Path, cache_bytes: u64) -> io::Result<Db> {
+    // A compaction frees the space, so sled needs no thread of its own.
     let config =
-        sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(interval);
+        sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(None);
     // For some kinds of corrupt data, sled panics instead of returning an error.
     platform::when_released(directory, || match catch_unwind(AssertUnwindSafe(|| config.open())) {
         // sled reports a damaged file `conf` in this way.

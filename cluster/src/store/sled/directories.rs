@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::platform;
-use crate::store::files::{has_content, replace_file, sync_dir};
+use crate::store::files::{has_content, sync_dir};
 
 /// File that contains the rows of a database.
 pub(crate) const ROWS: &str = "db";
@@ -76,17 +76,10 @@ impl Directories {
     pub(super) fn open(path: &Path, groups: u32) -> io::Result<Self> {
         fs::create_dir_all(path)?;
         let mut directories = Self { shards: shard_count(groups), ..Self::read(path)? };
-        match directories.shared {
-            // The previous version needs this file after a rollback.
-            Some(number) if read_current(path) != Some(number) => {
-                replace_file(path, CURRENT, format!("{number}\n").as_bytes())?;
-            }
-            Some(_) => {}
-            None => {
-                for shard in 0..directories.shards {
-                    let generation = *directories.generations.entry(shard).or_insert(1);
-                    fs::create_dir_all(directories.directory(shard, generation))?;
-                }
+        if directories.shared.is_none() {
+            for shard in 0..directories.shards {
+                let generation = *directories.generations.entry(shard).or_insert(1);
+                fs::create_dir_all(directories.directory(shard, generation))?;
             }
         }
         Ok(directories)
@@ -126,7 +119,7 @@ impl Directories {
 
     /// Directory of the database that has the rows of a shard.
     pub(super) fn current(&self, shard: usize) -> PathBuf {
-        self.own(shard).or_else(|| self.shared()).unwrap_or_else(|| self.directory(shard, 1))
+        self.own(shard).unwrap_or_else(|| self.directory(shard, 1))
     }
 
     /// Creates the directory for the next generation of a shard. A start deletes it, until [`Directories::finish`] is called.
@@ -272,6 +265,7 @@ mod tests {
     fn the_shared_database_remains_until_each_shard_has_its_own() {
         let dir = tempfile::tempdir().unwrap();
         add_database(&dir.path().join("4"));
+        fs::write(dir.path().join(CURRENT), "4").unwrap();
         for (shard, expected) in
             [(1, &["4", "current", "shard-1.1"][..]), (0, &["shard-0.1", "shard-1.1"])]
         {
@@ -304,19 +298,19 @@ mod tests {
     }
 
     #[test]
-    fn the_file_current_is_repaired_only_if_one_directory_is_possible() {
+    fn a_damaged_file_current_is_ignored_only_if_one_directory_is_possible() {
         let dir = tempfile::tempdir().unwrap();
         let current = dir.path().join(CURRENT);
         let open_with = |text: &str| {
             fs::write(&current, text).unwrap();
-            Directories::open(dir.path(), 2).map(|_| fs::read_to_string(&current).unwrap())
+            Directories::open(dir.path(), 2).map(|it| it.shared)
         };
         add_database(&dir.path().join("2"));
-        assert_eq!(open_with("two").unwrap(), "2\n");
+        assert_eq!(open_with("two").unwrap(), Some(2));
         let error = open_with("1\n").unwrap_err().to_string();
         assert!(error.contains("current must contain the number of one of the directories [2]"));
         add_database(&dir.path().join("3"));
         open_with("").unwrap_err();
-        assert_eq!(open_with("3\n").unwrap(), "3\n");
+        assert_eq!(open_with("3\n").unwrap(), Some(3));
     }
 }

@@ -15,7 +15,7 @@
 //! - [`upkeep`]: chooses and runs the next of these steps;
 //! - [`cold_space`]: runs the merges of the cold files;
 //! - [`space`]: keeps the disk from filling up;
-//! - [`legacy`]: the shared database of format 3 and older, until the node has split it.
+//! - [`shared`]: splits the shared database of format 3 and older.
 
 mod blobs;
 mod cold_space;
@@ -23,7 +23,7 @@ mod compaction;
 mod database;
 mod deletions;
 pub(crate) mod directories;
-mod legacy;
+mod shared;
 mod snapshot_space;
 mod space;
 mod table;
@@ -42,9 +42,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use self::database::{Database, Sharing};
+use self::database::Database;
 use self::directories::{Directories, shard_count, shard_of};
 pub(crate) use self::directories::{LOG_ENDS, STARTS, missing_file};
+pub(crate) use self::shared::{MissingSpace, SharedDatabase};
 use self::space::SpaceState;
 use self::table::Table;
 use super::cold::{self, COLD_DIRECTORY, ColdTier};
@@ -75,18 +76,10 @@ struct Shard {
     changed: Mutex<Option<BTreeSet<(KeySpace, Vec<u8>)>>>,
 }
 
-/// Opens or creates the databases in a data directory.
-pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Box<dyn KeyValueEngine>> {
-    let directories = Directories::open(&data.join(DATABASE_DIRECTORY), options.groups)?;
-    Ok(match directories.shared() {
-        Some(shared) => Box::new(legacy::SharedEngine::open(data, options, directories, &shared)?),
-        None => Box::new(SledEngine::with_directories(data, options, directories, None)?),
-    })
-}
-
-/// The key spaces of a node with this number of groups.
-fn spaces(groups: u32) -> impl Iterator<Item = KeySpace> {
-    std::iter::once(KeySpace::Log).chain((0..groups).map(KeySpace::State))
+/// The key spaces in one shard of a node with this number of groups.
+fn spaces_of(shard: usize, groups: u32) -> Vec<KeySpace> {
+    let all = std::iter::once(KeySpace::Log).chain((0..groups).map(KeySpace::State));
+    all.filter(|space| space.shard() == shard).collect()
 }
 
 /// The part of the cache that the databases get. The rest is for cold files.
@@ -97,35 +90,22 @@ fn database_cache_bytes(data: &Path, options: DatabaseOptions) -> u64 {
 }
 
 impl SledEngine {
-    #[cfg(test)]
+    /// Opens or creates the databases in a data directory.
     pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
         let directories = Directories::open(&data.join(DATABASE_DIRECTORY), options.groups)?;
-        Self::with_directories(data, options, directories, None)
-    }
-
-    /// The shards without a directory get the database `shared`.
-    fn with_directories(
-        data: &Path,
-        options: DatabaseOptions,
-        directories: Directories,
-        shared: Option<&Arc<Database>>,
-    ) -> io::Result<Self> {
+        if directories.shared().is_some() {
+            return Err(io::Error::other("the shared database must be split first"));
+        }
         let (groups, cold_directory) = (options.groups, data.join(COLD_DIRECTORY));
         let cache_bytes = database_cache_bytes(data, options);
         let count = shard_count(groups);
         let open_shard = |number: usize| {
             // The metadata group has few rows.
             let cache_share = if number == 0 { 32 } else { count as u64 - 1 };
-            let mut shard = Shard {
-                spaces: spaces(groups).filter(|space| space.shard() == number).collect(),
-                cache_bytes: cache_bytes / cache_share,
-                database: RwLock::new(shared.cloned()),
-                changed: Mutex::default(),
-            };
-            if let Some(directory) = directories.own(number) {
-                shard.database = RwLock::new(Some(Arc::new(shard.open_database(&directory)?)));
-            }
-            Ok(shard)
+            let (spaces, cache_bytes) = (spaces_of(number, groups), cache_bytes / cache_share);
+            let database = Database::open(&directories.current(number), &spaces, cache_bytes)?;
+            let database = RwLock::new(Some(Arc::new(database)));
+            Ok(Shard { spaces, cache_bytes, database, changed: Mutex::default() })
         };
         // The first database initializes sled's global state, for which other threads would wait in a busy loop.
         let first = open_shard(0)?;
@@ -165,12 +145,6 @@ impl Shard {
 
     fn with_database<T>(&self, f: impl FnOnce(&Database) -> io::Result<T>) -> io::Result<T> {
         f(lock_for_reading(&self.database).as_deref().ok_or_else(closed)?)
-    }
-
-    /// The size of the database, if it has this sharing.
-    fn file_bytes_if(&self, sharing: Sharing) -> Option<u64> {
-        let database = lock_for_reading(&self.database);
-        database.as_ref().filter(|it| it.sharing == sharing).map(|it| it.size())
     }
 }
 
@@ -218,18 +192,18 @@ impl KeyValueEngine for SledEngine {
         // The function `visit` may read from the engine, so the lock is released before the scan.
         let (table, scan) = self.shard(space)?.with_database(|database| {
             let scan = self.cold.group(space).and_then(|cold| cold.begin_scan(from, to, budget));
-            Ok((Arc::clone(database.table(space)?), scan))
+            Ok((database.table(space)?.clone(), scan))
         })?;
         match scan {
             Some(scan) => scan
                 .run(from, |scan, from| scan.visit_from(from, table.rows(from, Some(to)), visit)),
-            None => scan_table(&*table, from, to, visit).map(|()| None),
+            None => scan_table(&table, from, to, visit).map(|()| None),
         }
     }
 
     fn scan_hot(&self, space: KeySpace, visit: RowVisitor<'_>) -> io::Result<()> {
         let table = self.shard(space)?.with_database(|database| database.table(space).cloned())?;
-        scan_table(&*table, &[], keys::STATE_END, visit)
+        scan_table(&table, &[], keys::STATE_END, visit)
     }
 
     fn write(&self, space: KeySpace, mut batch: WriteBatch) -> io::Result<()> {
@@ -285,7 +259,7 @@ impl KeyValueEngine for SledEngine {
     }
 }
 
-fn scan_table(table: &dyn Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
+fn scan_table(table: &Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) -> io::Result<()> {
     for row in table.rows(from, Some(to)) {
         let (key, value) = row?;
         if visit(&key, &value)?.is_break() {
@@ -295,7 +269,7 @@ fn scan_table(table: &dyn Table, from: &[u8], to: &[u8], visit: RowVisitor<'_>) 
     Ok(())
 }
 
-/// Closes the database of a shard, unless other shards use it.
+/// Closes the database of a shard, unless a running copy still reads it.
 fn close_if_unused(database: Option<Arc<Database>>) {
     database.and_then(Arc::into_inner).into_iter().for_each(Database::close);
 }

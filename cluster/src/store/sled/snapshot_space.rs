@@ -35,7 +35,6 @@ impl SledEngine {
     /// The largest growth of the database while `rows` replace the hot rows of a group.
     fn database_growth(&self, group: u32, rows: RowTotals) -> u64 {
         let Some(shard) = self.usage(shard_of(group)) else {
-            // A shared database returns no space.
             return copy_bytes(rows);
         };
         let growth = copy_bytes(self.shard_rows_with(group, rows)).saturating_sub(shard.file_bytes);

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use super::SledEngine;
 use super::cold_space::Merged;
-use super::database::Sharing;
 use super::directories::{shard_count, shard_of};
 use super::usage::{EMPTY_BYTES, SizeHistory, Usage, copy_bytes};
 use crate::store::backoff::Backoff;
@@ -65,25 +64,14 @@ pub(super) fn rows_of(shard: usize, groups: &[RowTotals]) -> RowTotals {
     (0..).zip(groups).filter(|(group, _)| shard_of(*group) == shard).map(|(_, rows)| *rows).sum()
 }
 
-/// Returns the reason why a copy of `needed` bytes is impossible, and the remedy.
-pub(super) fn lack_of_space(needed: u64, available: u64) -> Option<String> {
-    (needed > available).then(|| {
-        format!(
-            "a copy of the rows needs {} MiB, and {} MiB are available: purge more instances, or make the disk larger",
-            needed.div_ceil(1 << 20),
-            available >> 20
-        )
-    })
-}
-
 impl SledEngine {
     pub(super) fn usages(&self) -> Vec<(usize, Usage)> {
         (0..self.shards.len()).filter_map(|it| Some((it, self.usage(it)?))).collect()
     }
 
-    /// `None` if the shard has no database of its own.
+    /// `None` after the engine was closed.
     pub(super) fn usage(&self, shard: usize) -> Option<Usage> {
-        let file_bytes = self.shards[shard].file_bytes_if(Sharing::OneShard)?;
+        let file_bytes = self.shards[shard].with_database(|it| Ok(it.size())).ok()?;
         let move_bytes = self.move_bytes_of(shard);
         let (rows, history) = {
             let (groups, histories) = &*self.space.rows.lock();
@@ -109,62 +97,13 @@ impl SledEngine {
     }
 
     /// Whether a write must wait although no other write runs.
-    pub(super) fn must_wait(&self, disk: Disk) -> bool {
+    fn must_wait(&self, disk: Disk) -> bool {
         if self.is_stopping.load(Ordering::Acquire) || !self.is_full(disk) {
             return false;
         }
         self.directories.is_locked()
             || self.best_step(Urgency::Full, disk).is_some()
             || self.can_merge_free_space()
-    }
-
-    /// Admits a write, and calls `prepare` for it. `must_wait` decides if no other write runs.
-    pub(super) fn admit_write(
-        &self,
-        must_wait: impl FnOnce(Disk) -> bool,
-        prepare: impl FnOnce(Disk),
-    ) -> Option<WriteSlot> {
-        let writes = self.space.writes.lock();
-        let running = Arc::strong_count(&writes) as u64 - 1;
-        // If the disk cannot be measured, the write finds out whether it works.
-        let Ok(disk) = self.reserve.disk() else { return Some(Arc::clone(&writes)) };
-        let must_wait = match running {
-            0 => must_wait(disk),
-            _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
-        };
-        if must_wait {
-            return None;
-        }
-        prepare(disk);
-        Some(Arc::clone(&writes))
-    }
-
-    /// Gives the reserve at least `least_bytes`. See [`Reserve::resize`](crate::store::reserve::Reserve::resize) for the rest.
-    pub(super) fn resize_reserve_on(
-        &self,
-        disk: Disk,
-        kept_free: &dyn Fn(u64) -> u64,
-        needed_free: u64,
-        least_bytes: u64,
-    ) -> io::Result<()> {
-        let (own, cold) = (self.usages(), self.cold.groups());
-        let copies = own.iter().map(|(_, it)| it.needed_bytes());
-        let copy = copies.chain(cold.iter().map(ColdGroup::merge_bytes)).max().unwrap_or(0);
-        let cold_files = || cold.iter().map(|it| it.rows().file_bytes());
-        // The file of a received snapshot is about as large as the cold files of its group.
-        let snapshot = cold_files().max().unwrap_or(0);
-        // If another program fills the disk, the reserve is also needed for a start and for the first deletions.
-        let files = own.iter().map(|(_, it)| it.file_bytes).chain(cold_files()).sum();
-        let wanted = copy.max(snapshot) + (disk.start_bytes() + disk.margin()).min(files);
-        let (lent, _) = *self.space.snapshot.lock();
-        let wanted = wanted.max(least_bytes).saturating_sub(lent);
-        let resized = self.reserve.resize(wanted, kept_free, needed_free);
-        let unreserved = copy.saturating_sub(self.reserve.bytes() + lent);
-        self.space.unreserved.store(unreserved, Ordering::Relaxed);
-        // The node refuses new work at `kept_free`, and accepts it at twice as much.
-        let floor = kept_free(disk.total).max(disk.margin()).saturating_mul(2);
-        self.space.spare_floor.store(floor, Ordering::Relaxed);
-        resized
     }
 }
 
@@ -234,19 +173,45 @@ impl DiskSpace for SledEngine {
     }
 
     fn try_begin_write(&self) -> Option<WriteSlot> {
-        let make_room = |disk: Disk| {
-            if disk.free < disk.margin() {
-                // If this fails and the space is too small, the write reports that.
-                let _ = self.reserve.lend_for_rows();
-            }
+        let writes = self.space.writes.lock();
+        let running = Arc::strong_count(&writes) as u64 - 1;
+        // If the disk cannot be measured, the write finds out whether it works.
+        let Ok(disk) = self.reserve.disk() else { return Some(Arc::clone(&writes)) };
+        let must_wait = match running {
+            0 => self.must_wait(disk),
+            _ => self.writable_bytes(disk) < disk.margin() * (running + 1),
         };
-        self.admit_write(|disk| self.must_wait(disk), make_room)
+        if must_wait {
+            return None;
+        }
+        if disk.free < disk.margin() {
+            // If this fails and the space is too small, the write reports that.
+            let _ = self.reserve.lend_for_rows();
+        }
+        Some(Arc::clone(&writes))
     }
 
     fn resize_reserve(&self, kept_free: &dyn Fn(u64) -> u64, is_short: bool) -> io::Result<()> {
         let disk = self.reserve.disk()?;
         let needed_free = if is_short { disk.margin() / 2 } else { 0 };
-        self.resize_reserve_on(disk, kept_free, needed_free, 0)
+        let (own, cold) = (self.usages(), self.cold.groups());
+        let copies = own.iter().map(|(_, it)| it.needed_bytes());
+        let copy = copies.chain(cold.iter().map(ColdGroup::merge_bytes)).max().unwrap_or(0);
+        let cold_files = || cold.iter().map(|it| it.rows().file_bytes());
+        // The file of a received snapshot is about as large as the cold files of its group.
+        let snapshot = cold_files().max().unwrap_or(0);
+        // If another program fills the disk, the reserve is also needed for a start and for the first deletions.
+        let files = own.iter().map(|(_, it)| it.file_bytes).chain(cold_files()).sum();
+        let wanted = copy.max(snapshot) + (disk.start_bytes() + disk.margin()).min(files);
+        let (lent, _) = *self.space.snapshot.lock();
+        let wanted = wanted.saturating_sub(lent);
+        let resized = self.reserve.resize(wanted, kept_free, needed_free);
+        let unreserved = copy.saturating_sub(self.reserve.bytes() + lent);
+        self.space.unreserved.store(unreserved, Ordering::Relaxed);
+        // The node refuses new work at `kept_free`, and accepts it at twice as much.
+        let floor = kept_free(disk.total).max(disk.margin()).saturating_mul(2);
+        self.space.spare_floor.store(floor, Ordering::Relaxed);
+        resized
     }
 
     fn compact(&self, urgency: Urgency) -> io::Result<bool> {
@@ -274,7 +239,14 @@ impl DiskSpace for SledEngine {
 
     fn obstacle(&self) -> Option<String> {
         let needed = self.usages().iter().map(|(_, usage)| usage.needed_bytes()).max()?;
-        lack_of_space(needed, self.available_bytes(self.reserve.disk().ok()?))
+        let available = self.available_bytes(self.reserve.disk().ok()?);
+        (needed > available).then(|| {
+            format!(
+                "a copy of the rows needs {} MiB, and {} MiB are available: purge more instances, or make the disk larger",
+                needed.div_ceil(1 << 20),
+                available >> 20
+            )
+        })
     }
 
     fn stop(&self) {

@@ -7,27 +7,10 @@ use sled::{Db, IVec, Tree};
 use super::tree::{Row, get, range, to_io};
 use crate::store::{KeySpace, WriteBatch};
 
-pub(super) type Rows<'a> = Box<dyn Iterator<Item = io::Result<Row>> + 'a>;
+#[derive(Clone)]
+pub(super) struct Table(Tree);
 
-pub(super) trait Table: Send + Sync {
-    fn get(&self, key: &[u8]) -> io::Result<Option<IVec>>;
-
-    /// Returns the rows from the key `from` to the key before `to`, in key order.
-    fn rows<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> Rows<'a>;
-
-    /// Writes a batch atomically.
-    fn write(&self, batch: &WriteBatch) -> io::Result<()>;
-
-    /// Writes or deletes one row.
-    fn set(&self, key: &[u8], value: Option<IVec>) -> io::Result<()> {
-        self.write(&vec![(key.to_vec(), value.map(|value| value.to_vec()))])
-    }
-}
-
-/// A table that has its rows in one sled tree.
-pub(super) struct TreeTable(pub(super) Tree);
-
-impl TreeTable {
+impl Table {
     pub(super) fn open(db: &Db, space: KeySpace) -> io::Result<Self> {
         let name = match space {
             // Formats 1 and 2 store the Raft logs in this tree.
@@ -36,18 +19,26 @@ impl TreeTable {
         };
         db.open_tree(name).map(Self).map_err(to_io)
     }
-}
 
-impl Table for TreeTable {
-    fn get(&self, key: &[u8]) -> io::Result<Option<IVec>> {
+    pub(super) fn name(&self) -> IVec {
+        self.0.name()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<IVec>> {
         get(&self.0, key)
     }
 
-    fn rows<'a>(&'a self, from: &'a [u8], to: Option<&'a [u8]>) -> Rows<'a> {
-        Box::new(range(&self.0, from, to))
+    /// Returns the rows from the key `from` to the key before `to`, in key order.
+    pub(super) fn rows(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> impl Iterator<Item = io::Result<Row>> + use<> {
+        range(&self.0, from, to)
     }
 
-    fn write(&self, batch: &WriteBatch) -> io::Result<()> {
+    /// Writes a batch atomically.
+    pub(super) fn write(&self, batch: &WriteBatch) -> io::Result<()> {
         let mut writes = sled::Batch::default();
         for (key, value) in batch {
             match value {
@@ -58,8 +49,8 @@ impl Table for TreeTable {
         self.0.apply_batch(writes).map_err(to_io)
     }
 
-    /// Unlike a batch, this does not block the reads of the process: sled has one lock for all its databases.
-    fn set(&self, key: &[u8], value: Option<IVec>) -> io::Result<()> {
+    /// Writes or deletes one row. Unlike a batch, this does not block the reads of the process: sled has one lock for all its databases.
+    pub(super) fn set(&self, key: &[u8], value: Option<IVec>) -> io::Result<()> {
         match value {
             Some(value) => self.0.insert(key, value).map(drop).map_err(to_io),
             None => self.0.remove(key).map(drop).map_err(to_io),

@@ -90,9 +90,9 @@ pub(super) fn compact_while_rows_change(
     });
     assert_eq!(rows(engine, STATE), expected);
     engine.close();
-    let engine = super::open(path, DatabaseOptions::for_test(3)).unwrap();
-    assert_eq!(rows(&*engine, STATE), expected);
-    assert_eq!(rows(&*engine, KeySpace::State(2)).len(), 1);
+    let engine = SledEngine::open(path, DatabaseOptions::for_test(3)).unwrap();
+    assert_eq!(rows(&engine, STATE), expected);
+    assert_eq!(rows(&engine, KeySpace::State(2)).len(), 1);
     assert_eq!(std::fs::read_dir(path.join("sled")).unwrap().count(), 3);
 }
 

@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::store::space::{DiskSpace, SnapshotRows};
+use crate::store::space::SnapshotRows;
 use crate::store::{
     KeySpace, KeyValueEngine, VALUE_LIMIT, WriteBatch, corrupt, keys, push_chunks, read_chunks,
 };
@@ -81,12 +81,7 @@ fn chunked_length(stored: &[u8]) -> io::Result<Option<u32>> {
 
 /// Adds a row and its chunks to the batch. If `value` is `None`, adds the deletion of the row. Returns the number of
 /// chunks.
-pub(super) fn push_row(
-    engine: &dyn KeyValueEngine,
-    batch: &mut WriteBatch,
-    key: &[u8],
-    value: Option<&Bytes>,
-) -> u32 {
+pub(super) fn push_row(batch: &mut WriteBatch, key: &[u8], value: Option<&Bytes>) -> u32 {
     let mut in_chunks = |kind: u8, bytes: &[u8]| {
         push_chunks(batch, bytes, |n| keys::row_chunk(key, n));
         let length = (bytes.len() as u32).to_le_bytes();
@@ -95,7 +90,7 @@ pub(super) fn push_row(
     let (stored, chunks) = match value {
         None => (None, 0),
         Some(value) if value.len() <= INLINE_LIMIT => (Some(pack_inline(value)), 0),
-        Some(value) => match compress_long(engine, value) {
+        Some(value) => match compress_long(value) {
             Some(packed) if packed.len() <= INLINE_LIMIT => {
                 (Some([&[LONG_COMPRESSED], &packed[..]].concat()), 0)
             }
@@ -115,7 +110,7 @@ pub(crate) fn add_stored_size(
     rows: &mut SnapshotRows,
 ) {
     let mut batch = WriteBatch::new();
-    push_row(engine, &mut batch, key, Some(value));
+    push_row(&mut batch, key, Some(value));
     let bytes = batch.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Vec::len));
     let bytes = bytes.sum::<usize>() as u64;
     if engine.cold_tier().is_some_and(|cold| cold.moves(&keys::row(key))) {
@@ -126,11 +121,10 @@ pub(crate) fn add_stored_size(
     }
 }
 
-/// Returns `None` if a compression saves too little, or if an older version may still open the database.
-fn compress_long(engine: &dyn KeyValueEngine, value: &[u8]) -> Option<Vec<u8>> {
-    let is_allowed = !engine.disk_space().is_some_and(DiskSpace::has_shared_database);
-    let packed = is_allowed.then(|| lz4_flex::block::compress_prepend_size(value));
-    packed.filter(|packed| packed.len() <= value.len() / 8 * 7)
+/// Returns `None` if a compression saves too little.
+fn compress_long(value: &[u8]) -> Option<Vec<u8>> {
+    let packed = lz4_flex::block::compress_prepend_size(value);
+    (packed.len() <= value.len() / 8 * 7).then_some(packed)
 }
 
 /// Encodes a value that needs no chunks. The value is compressed if that saves an eighth of its size.

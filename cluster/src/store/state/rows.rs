@@ -263,7 +263,7 @@ impl StateRows {
 
     /// Whether further flushes would delete chunks of old rows. Returns false instead of waiting for a lock.
     pub(crate) fn has_surplus_chunks(&self) -> bool {
-        self.stored.try_lock().is_some_and(|stored| stored.has_surplus(&*self.engine))
+        self.stored.try_lock().is_some_and(|stored| stored.has_surplus())
     }
 
     /// Waits for disk space, and runs [`StateRows::flush_buffer`] on a thread that may block. Reports an error as a
@@ -308,9 +308,7 @@ impl StateRows {
         let (engine, mut stored) = (&*self.engine, self.stored.lock());
         let applied = match &buffer.applied {
             Some(applied) => Some(applied.clone()),
-            None if stored.has_surplus(engine) => {
-                engine.get(self.space, keys::APPLIED)?.map(Vec::from)
-            }
+            None if stored.has_surplus() => engine.get(self.space, keys::APPLIED)?.map(Vec::from),
             None => return Ok(()),
         };
         let mut dumps = self.dumps.lock();

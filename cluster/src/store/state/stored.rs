@@ -14,7 +14,7 @@ use prost::Message as _;
 use super::checksum::{Checksum, RowSum};
 use super::packing::{chunk_count, push_row};
 use crate::store::cold::ColdGroup;
-use crate::store::space::{DiskSpace, RowTotals};
+use crate::store::space::RowTotals;
 use crate::store::{KeySpace, KeyValueEngine, WriteBatch, corrupt, keys};
 
 /// Maximum number of surplus chunks that one batch deletes.
@@ -64,8 +64,8 @@ impl StoredRows {
     }
 
     /// Whether the next batch deletes surplus chunks.
-    pub(super) fn has_surplus(&self, engine: &dyn KeyValueEngine) -> bool {
-        !self.surplus.is_empty() && engine.disk_space().is_none_or(DiskSpace::may_delete_chunks)
+    pub(super) fn has_surplus(&self) -> bool {
+        !self.surplus.is_empty()
     }
 
     /// Whether the next batch changes the notes about surplus chunks.
@@ -93,7 +93,7 @@ impl StoredRows {
         }
         let mut batch = std::mem::take(&mut self.batch);
         let start = batch.len();
-        let chunks = push_row(engine, &mut batch, key, value);
+        let chunks = push_row(&mut batch, key, value);
         for (key, value) in &batch[start..] {
             value.iter().for_each(|value| self.add(key, value));
         }
@@ -118,7 +118,7 @@ impl StoredRows {
         engine: &dyn KeyValueEngine,
         applied: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        for _ in 0..if self.has_surplus(engine) { DELETED_CHUNKS } else { 0 } {
+        for _ in 0..if self.has_surplus() { DELETED_CHUNKS } else { 0 } {
             let Some(mut surplus) = self.surplus.first_entry() else { break };
             surplus.get_mut().end -= 1;
             let (key, n) = (surplus.key().clone(), surplus.get().end);

@@ -62,6 +62,7 @@ impl StateMachine for Counters {
                 changes.insert(key.as_bytes().to_vec(), Some(Bytes::from(value)));
                 "ok".into()
             }
+            ["later"] => return Err(std::io::Error::other("a later version has written it")),
             ["del", key] => {
                 changes.insert(key.as_bytes().to_vec(), None);
                 "ok".into()

@@ -212,10 +212,7 @@ groups:
           summary: "{{ $value }} workers of the task hub {{ $labels.hub }} let work expire, and answer nothing."
           runbook: "docs/alerts.md#durahubworkersilent"
       - alert: DurahubOrchestrationsHeld
-        # The second metric is for nodes of version 0.1.2.
-        expr: >-
-          sum by (namespace, job, hub, name, error) (durahub_held_orchestrations_by_error) > 0
-          or on (namespace, job, hub) sum by (namespace, job, hub) (durahub_held_orchestrations) > 0
+        expr: sum by (namespace, job, hub, name, error) (durahub_held_orchestrations_by_error) > 0
         for: 2m
         labels: {severity: warning}
         annotations:

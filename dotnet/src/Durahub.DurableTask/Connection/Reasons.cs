@@ -6,7 +6,7 @@ namespace Durahub.DurableTask.Connection;
 /// <summary>Reads the reason of an error (R10.14).</summary>
 internal static class Reasons
 {
-    /// <summary>Returns null if the error comes from the connection, a proxy or an older server.</summary>
+    /// <summary>Returns null if the error comes from the connection or a proxy.</summary>
     public static string? Reason(this RpcException error)
     {
         try
@@ -22,8 +22,6 @@ internal static class Reasons
         }
     }
 
-    /// <summary>With an older server, only the text tells a missing task hub from a missing instance (R1.9).</summary>
-    public static bool IsMissingInstance(this RpcException error) => error.Reason() is { } reason
-        ? reason == "INSTANCE_NOT_FOUND"
-        : error.StatusCode == StatusCode.NotFound && !error.Status.Detail.StartsWith("Task hub", StringComparison.OrdinalIgnoreCase);
+    /// <summary>A missing task hub has the same code (R1.9).</summary>
+    public static bool IsMissingInstance(this RpcException error) => error.Reason() == "INSTANCE_NOT_FOUND";
 }

@@ -8,7 +8,7 @@ using Grpc.Net.Client;
 namespace Durahub.DurableTask.Connection;
 
 /// <summary>The limits that the server announces (R10.1), and whether it knows idempotency keys (R10.9).</summary>
-internal sealed record ServerLimits(long PayloadBytes, long IdLength, long EntityIdLength, bool KnowsKeys);
+internal sealed record ServerLimits(long PayloadBytes, long IdLength, long EntityIdLength);
 
 /// <summary>Whether a call may be sent again if nobody knows whether the server has executed it.</summary>
 internal enum Repeat
@@ -89,12 +89,10 @@ internal sealed class Server : IDisposable
                 StatusCode.Unavailable, "the server is too old for this package. Upgrade all its nodes first."));
         }
 
-        long Limit(string name, long fallback = long.MaxValue) =>
-            long.TryParse(headers.GetValue(name), CultureInfo.InvariantCulture, out long limit) ? limit : fallback;
-        bool knowsKeys = headers.GetValue("durahub-idempotency-keys") is not null;
-        long idLength = Limit("durahub-max-instance-id-length");
-        long entityIdLength = Limit("durahub-max-entity-id-length", idLength);
-        limits = new ServerLimits(Limit("durahub-max-payload-bytes"), idLength, entityIdLength, knowsKeys);
+        long Limit(string name) =>
+            long.TryParse(headers.GetValue(name), CultureInfo.InvariantCulture, out long limit) ? limit : long.MaxValue;
+        limits = new ServerLimits(
+            Limit("durahub-max-payload-bytes"), Limit("durahub-max-instance-id-length"), Limit("durahub-max-entity-id-length"));
     }
 
     /// <summary>Greets the server unless an earlier call has done this.</summary>
@@ -213,8 +211,6 @@ internal sealed class Server : IDisposable
                     await GreetAsync(cancellation).ConfigureAwait(false);
                 }
 
-                // An older node would ignore the key. After an attempt that may have been executed, only the key makes a repetition safe.
-                key = Limits.KnowsKeys || mayBeExecuted ? key : null;
                 isSent = true;
                 CallOptions attempt = Attempt(cancellation);
                 return await call((key ?? callKey) is { } headers ? attempt.WithHeaders(headers) : attempt).ConfigureAwait(false);

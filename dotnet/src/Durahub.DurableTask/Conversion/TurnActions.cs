@@ -117,7 +117,7 @@ internal static class TurnActions
         });
 
         // The server finds repeated requests by their ids (R4.26). So the first generation keeps its ids, and the later ones
-        // get unused ids. These begin after a gap, because the server does not check a turn with exactly the ids 0 to n.
+        // get unused ids. These begin after a gap, because a server of 0.1.3 does not check a turn with exactly the ids 0 to n.
         int id = outcome.First.Events.Max(it => it.EventId) + 2;
         foreach (P.OrchestratorAction action in later)
         {

@@ -169,13 +169,9 @@ pub struct ListSlice {
     /// Number of rows that the query has read.
     #[prost(uint64, tag = "3")]
     pub rows: u64,
-    /// Whether the newest orchestrations come first. Older versions never set this field, because they ignore the
-    /// request for this order.
+    /// Whether the newest orchestrations come first.
     #[prost(bool, tag = "4")]
     pub newest_first: bool,
-    /// Whether the query has applied an extended filter ([`ListFilter::is_extended`]).
-    #[prost(bool, tag = "5")]
-    pub extended_filter: bool,
 }
 
 impl ListFilter {
@@ -189,24 +185,6 @@ impl ListFilter {
     pub(super) fn includes_status(&self, status: OrchestrationStatus) -> bool {
         (self.statuses.is_empty() || self.statuses.contains(&status.into()))
             && (self.order() != ListOrder::Ended || is_terminal(status))
-    }
-
-    /// Whether the filter has conditions that older versions ignore, and that the sender cannot check itself.
-    pub fn is_extended(&self) -> bool {
-        !self.ids.is_empty()
-            || self.version.is_some()
-            || self.error_type.is_some()
-            || self.is_root.is_some()
-            || self.other_time.is_some()
-            || self.as_of.is_some()
-            || self.is_held.is_some()
-            || !self.texts.is_empty()
-            || !self.jobs.is_empty()
-            || self.is_retrying.is_some()
-            || !self.causes.is_empty()
-            || !self.steps.is_empty()
-            || self.is_due.is_some()
-            || self.is_handler.is_some()
     }
 
     /// Whether an orchestration currently meets the conditions. Jobs replicate the result, so the meaning of a
@@ -330,7 +308,20 @@ impl ListFilter {
             || !self.tags.is_empty()
             || !self.parent.is_empty()
             || self.updated_before.is_some()
-            || self.is_extended()
+            || !self.ids.is_empty()
+            || self.version.is_some()
+            || self.error_type.is_some()
+            || self.is_root.is_some()
+            || self.other_time.is_some()
+            || self.as_of.is_some()
+            || self.is_held.is_some()
+            || !self.texts.is_empty()
+            || !self.jobs.is_empty()
+            || self.is_retrying.is_some()
+            || !self.causes.is_empty()
+            || !self.steps.is_empty()
+            || self.is_due.is_some()
+            || self.is_handler.is_some()
     }
 
     /// Position of an orchestration in this list.

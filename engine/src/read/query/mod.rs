@@ -154,7 +154,7 @@ pub struct HeadAnswer {
     /// The record. Unset if the orchestration does not exist.
     #[prost(message, optional, tag = "1")]
     pub(crate) record: Option<StoredInstance>,
-    /// The unfinished steps, if the query requests them. Older versions never set this field.
+    /// The unfinished steps, if the query requests them.
     #[prost(message, optional, tag = "2")]
     pub steps: Option<OpenSteps>,
 }
@@ -188,7 +188,7 @@ pub struct GetState {
     /// Whether the response includes the input, output, custom status and failure details.
     #[prost(bool, tag = "2")]
     pub payloads: bool,
-    /// Maximum size of the state in bytes. Older versions send 0, which means no limit.
+    /// Maximum size of the state in bytes. 0 means no limit.
     #[prost(uint64, tag = "3")]
     pub limit: u64,
 }
@@ -245,8 +245,7 @@ pub struct ListInstances {
     /// Maximum number of orchestrations.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// Whether the newest orchestrations come first. A list that is ordered by id ignores this field. Older versions
-    /// ignore it too, so the sender must check [`ListSlice::newest_first`].
+    /// Whether the newest orchestrations come first. A list that is ordered by id ignores this field.
     #[prost(bool, tag = "4")]
     pub newest_first: bool,
 }
@@ -254,8 +253,7 @@ pub struct ListInstances {
 impl ListInstances {
     fn answer(&self, view: &dyn View) -> ListSlice {
         let read = if self.newest_first { super::newest_first } else { super::list };
-        let slice = read(view, &self.list, self.after.as_ref(), self.limit as usize);
-        ListSlice { extended_filter: self.list.is_extended(), ..slice }
+        read(view, &self.list, self.after.as_ref(), self.limit as usize)
     }
 }
 
@@ -417,8 +415,7 @@ pub struct GetTreeNodes {
     /// For each orchestration, the response contains only children with this number or a higher one.
     #[prost(uint64, tag = "3")]
     pub from: u64,
-    /// Whether the sender can request the rest of a partial response. Older versions cannot, so they receive the
-    /// complete result.
+    /// Always set, because the last release would otherwise answer without a limit.
     #[prost(bool, tag = "4")]
     pub in_parts: bool,
 }
@@ -436,14 +433,13 @@ pub struct TreeNodesAnswer {
 
 impl GetTreeNodes {
     fn answer(&self, view: &dyn View) -> TreeNodesAnswer {
-        let (most, mut tree, mut bytes) =
-            (self.in_parts.then_some(TREE_BYTES), TreeNodesAnswer::default(), 0);
+        let (mut tree, mut bytes) = (TreeNodesAnswer::default(), 0);
         for (covered, known) in self.known.iter().enumerate() {
-            if most.is_some_and(|most| bytes >= most) {
+            if bytes >= TREE_BYTES {
                 tree.covered = Some(covered as u32);
                 break;
             }
-            let seen = super::tree_node(view, self.hub, known, self.from, most);
+            let seen = super::tree_node(view, self.hub, known, self.from, Some(TREE_BYTES));
             bytes += seen.as_ref().map_or(0, prost::Message::encoded_len);
             tree.seen.extend(seen);
         }

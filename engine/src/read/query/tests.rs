@@ -138,7 +138,7 @@ fn a_state_above_the_limit_is_not_sent() {
     assert_eq!(large, StateAnswer { too_large: Some(bytes), ..Default::default() });
 }
 
-/// Children are returned in parts, ordered by number. Older versions receive all children at once.
+/// Children are returned in parts, ordered by number.
 #[test]
 fn a_tree_is_returned_in_parts_of_limited_size() {
     let mut partition = CountingPartition::default();
@@ -154,11 +154,7 @@ fn a_tree_is_returned_in_parts_of_limited_size() {
         partition.rows.insert(CHILDREN.key(&item), child.to_row());
     }
     let known = ["a", "b"].map(|id| TreeNodeRef::root(id.to_owned())).to_vec();
-    let whole = GetTreeNodes { hub: 1, known, from: 0, in_parts: false };
-    let all = ask(&partition.rows, whole.clone());
-    assert_eq!((all.seen.len(), all.covered), (2, None), "an older version gets everything");
-
-    let mut query = GetTreeNodes { in_parts: true, ..whole };
+    let mut query = GetTreeNodes { hub: 1, known, from: 0, in_parts: true };
     let mut children = Vec::new();
     loop {
         let tree = ask(&partition.rows, query.clone());
@@ -170,7 +166,8 @@ fn a_tree_is_returned_in_parts_of_limited_size() {
         assert_eq!(tree.covered, not_all, "the response is full before the second orchestration");
         query = GetTreeNodes { from, known: query.known[..1].to_vec(), ..query };
     }
-    assert_eq!(children, all.seen[0].children);
+    let numbers = children.iter().map(|it| it.instance.parse::<u64>().unwrap());
+    assert!(numbers.eq(0..count));
 }
 
 #[test]

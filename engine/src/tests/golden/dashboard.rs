@@ -5,7 +5,7 @@ use super::{Entry, TIME, record};
 use crate::command::{AdvanceJob, CountInstances, CreateJob, SetJobState};
 use crate::read::{
     CountsAnswer, DetailsAnswer, GetCounts, GetDetails, GetJobs, GetListedStates, JobsAnswer,
-    ListFilter, ListSlice, OpenActivity, TimeRange,
+    ListFilter, OpenActivity, TimeRange,
 };
 use crate::state::{
     CountCursor, CountsRecord, JobAction, JobProgress, JobRecord, JobSpec, JobState, SkipReason,
@@ -151,7 +151,6 @@ pub(crate) fn records() -> Vec<Entry> {
         record(EventExtension { run_micros: Some(1500), ..Default::default() }, &["80b518dc0b"]),
         record(range, &["0801 1002"]),
         record(filter, &["1001 5a0161 620176 6a0145 7001 7a0408011002 8001959a97ece39fe7cb17"]),
-        record(ListSlice { extended_filter: true, ..Default::default() }, &["2801"]),
         record(GetListedStates { excerpts: true, ..Default::default() }, &["0a021001 2001"]),
         record(OpenActivity { task_id: Some(7), ..Default::default() }, &["2007"]),
         record(GetCounts { hub: 1 }, &["0801"]),

@@ -190,7 +190,6 @@ pub(crate) fn table() -> Vec<Entry> {
                 reached: Some(cursor()),
                 rows: 3,
                 newest_first: true,
-                extended_filter: false,
             },
             &[
                 "0a0f08fbffffffffffffffff0112026f31 120f08fbffffffffffffffff0112026f31 1803",
