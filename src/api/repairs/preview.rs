@@ -196,7 +196,8 @@ impl RepairPreview {
         }
     }
 
-    pub(super) fn set_steps(&mut self, steps: Vec<AffectedSteps>) {
+    /// Also sets `repeats`.
+    pub(crate) fn set_steps(&mut self, steps: Vec<AffectedSteps>) {
         let repeats = effect_lines(&steps).into_iter().filter(|it| it.is_repeat);
         self.repeats = repeats.map(|it| it.text.trim_end_matches('.').to_owned()).collect();
         self.steps = steps;

@@ -143,7 +143,7 @@ impl Reason {
             Problem::UnsafeChild => decide("unsafeChild", "starting over would repeat a child that was terminated or purged, or that needs a person",
                 "find out what that child has done"),
             Refused(RunsOnce) => decide("runsOnce", "it would start {instance} from its beginning, but that name has the rule once",
-                "only if its steps should run a second time, reset or purge {instance} itself"),
+                "only if its steps should run a second time, reset or purge the instance that has this name"),
             Refused(ChildPurged) => refuse(See::StepsOfRoot, "{subject} was purged, and could only start from its beginning",
                 "if it may, reset to the step of that child"),
             Refused(ChildReplaced) => refuse(See::Nothing, "a new start has replaced {subject}, and the repair would overwrite that instance",
@@ -163,7 +163,7 @@ impl Reason {
 
             // The history does not allow it.
             Refused(LocksLost) => Reason { see: See::Reset, ..decide("locksLost", "{subject} failed inside a critical section, and its locks were released",
-                "restart it instead, or reset it to its lock, which repeats the steps of the section") },
+                "reset it to its lock, which repeats the steps of the section") },
             Problem::Missing => decide("missing", "purged or replaced",
                 "find out what it has done"),
             Problem::IdInUse => decide("idInUse", "never started, because another instance had the id",
@@ -254,7 +254,7 @@ impl Case<'_> {
             "later" => (self.later.clone(), "further steps"),
             "compensation" => (self.compensation.clone(), "no repair undoes these steps; choose the step for a reset"),
             "wanted" => (self.wanted.map(|it| format!("{it:.200}")), "with this name"),
-            "instance" => (instance.cloned(), "an instance"),
+            "instance" => (instance.cloned(), "the instance or a descendant"),
             "parent" => (instance.map(|it| format!("its parent {it}")), "its parent"),
             "child" if self.steps.is_some() => (self.steps.as_ref().map(|it| format!("its child {it}")), ""),
             "child" => (instance.map(|it| format!("its descendant {it}")), "a child"),

@@ -1,20 +1,22 @@
 //! `durahub instance repair`: shows the plan for a family, and makes passes until no handler has to finish first.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
 use durahub_proto::own::repair_service_client::RepairServiceClient;
 use durahub_proto::{ErrorReason, own};
+use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::preview::{preview_text, print};
+use super::read::get_state;
 use super::{ActionArgs, Reconnect, Timeout};
 use crate::api::actions::FamilyOptions;
 use crate::api::model::{RepairGroup, RepairPreview, Treatment};
-use crate::cli::connect::{Connection, Output, ServerArgs};
+use crate::cli::connect::{Connection, Output, ServerArgs, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::json::parse;
 use crate::cli::{confirm, output};
@@ -23,6 +25,9 @@ use crate::telemetry::logs;
 /// Each pass that repairs a child writes its parent's history anew. So the pause between two passes doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
+
+/// Number of the instances that the command reads at the same time.
+const READS_AT_ONCE: usize = 16;
 
 const NOTHING: &str = "Nothing is left to repair.";
 
@@ -49,7 +54,7 @@ pub(super) async fn run(
     args: RepairArgs,
 ) -> anyhow::Result<()> {
     let RepairArgs { action: ActionArgs { id, mut options }, dry_run, yes, no_wait, wait } = args;
-    let mut client = RepairServiceClient::new(connection);
+    let mut client = RepairServiceClient::new(connection.clone());
     let request = |options: &FamilyOptions| own::RepairInstanceRequest {
         instance_id: id.clone(),
         json: json!(options).to_string(),
@@ -71,8 +76,9 @@ pub(super) async fn run(
     }
     options.attempt = Some(preview.attempt.clone());
     let time_limit = if no_wait { Some(Duration::ZERO) } else { wait.timeout };
+    let before = executions_of_awaited(&connection, &preview).await;
     let (mut result, is_complete) = make_passes(client, request(&options), time_limit).await?;
-    add_start_overs(&mut result, &preview);
+    add_start_overs(&mut result, before, executions_of_awaited(&connection, &preview).await);
     if server.output == Output::Table {
         result.warnings.retain(|it| !preview.warnings.contains(it));
     }
@@ -113,10 +119,9 @@ async fn make_passes(
             add(&mut done, group);
         }
         if !pass.is_waiting || time_left().is_zero() {
-            let changes = done.iter().map(|it| it.count).sum();
             let groups = [done, pass.groups].concat();
             return Ok((
-                RepairPreview { groups, changes, repeats: Vec::new(), steps: Vec::new(), ..pass },
+                RepairPreview { groups, repeats: Vec::new(), steps: Vec::new(), ..pass },
                 is_complete,
             ));
         }
@@ -151,19 +156,46 @@ fn add(done: &mut Vec<RepairGroup>, mut group: RepairGroup) {
     done.insert(place, group);
 }
 
-/// A waiting parent starts its children over by itself, so no pass reports them. The last pass lists each one that has not done so.
-fn add_start_overs(result: &mut RepairPreview, plan: &RepairPreview) {
+/// Returns the execution ids of the children that start over after their compensations, if the plan comes true.
+async fn executions_of_awaited(
+    connection: &Connection,
+    plan: &RepairPreview,
+) -> Vec<(String, String)> {
     let planned =
-        plan.groups.iter().find(|it| it.treatment == Treatment::StartsOverAfterCompensation);
-    let Some(mut group) = planned.filter(|_| !result.is_waiting).cloned() else { return };
-    let listed = result.groups.iter().filter(|it| it.treatment != Treatment::HandlerRunsAgain);
-    let listed = BTreeSet::from_iter(listed.flat_map(|it| &it.instance_ids));
-    group.instance_ids.retain(|id| !listed.contains(id));
-    (group.treatment, group.count) = (Treatment::StartsOver, group.instance_ids.len() as u32);
-    if group.count > 0 {
-        result.changes += group.count;
+        plan.groups.iter().filter(|it| it.treatment == Treatment::StartsOverAfterCompensation);
+    let read = async |id: &String| {
+        let instance = get_state(&mut durable_task_client(connection.clone()), id, false).await;
+        Some((id.clone(), instance.ok()?.execution_id?))
+    };
+    let reads =
+        stream::iter(planned.flat_map(|it| &it.instance_ids)).map(read).buffered(READS_AT_ONCE);
+    reads.filter_map(std::future::ready).collect().await
+}
+
+/// A waiting parent starts its children over by itself, so no pass reports them. But each of them has a new execution id.
+fn add_start_overs(
+    result: &mut RepairPreview,
+    before: Vec<(String, String)>,
+    after: Vec<(String, String)>,
+) {
+    let before = BTreeMap::from_iter(before);
+    let is_new =
+        |(id, execution): &(String, String)| before.get(id).is_some_and(|it| it != execution);
+    let instance_ids = Vec::from_iter(after.into_iter().filter(is_new).map(|(id, _)| id));
+    if !instance_ids.is_empty() {
+        let (treatment, count) = (Treatment::StartsOver, instance_ids.len() as u32);
+        let group = RepairGroup {
+            treatment,
+            count,
+            instance_ids,
+            reason: None,
+            remedy: None,
+            text: String::new(),
+        };
         add(&mut result.groups, group);
     }
+    result.changes =
+        result.groups.iter().filter(|it| it.treatment.is_change()).map(|it| it.count).sum();
 }
 
 fn explain_idle(preview: &RepairPreview, is_idempotent: bool) -> Result<(), Failure> {

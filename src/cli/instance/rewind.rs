@@ -6,12 +6,11 @@ use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::json;
 
 use super::ActionArgs;
-use super::preview::{preview_text, print};
+use super::preview::{parse_preview, preview_text, print};
 use crate::api::actions::{ResetOptions, RewindOptions};
 use crate::api::model::{RepairOptions, RepairPreview};
 use crate::cli::connect::{Connection, Output, durable_task_client};
 use crate::cli::failure::Failure;
-use crate::cli::json::parse;
 use crate::cli::{confirm, output};
 
 const NO_STEP: &str = "No step runs again.";
@@ -49,7 +48,7 @@ async fn read_preview(
 ) -> anyhow::Result<RepairPreview> {
     let request =
         own::PreviewRepairRequest { instance_id: id.to_owned(), to, options: Some(options) };
-    parse(InstanceServiceClient::new(connection.clone()).preview_repair(request).await)
+    parse_preview(InstanceServiceClient::new(connection.clone()).preview_repair(request).await)
 }
 
 pub(super) async fn rewind(

@@ -6,8 +6,8 @@ use durahub_proto::own::instance_control_service_client::InstanceControlServiceC
 use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::json;
 
-use super::preview::{preview_text, print};
-use crate::api::model::{ExecutionInfo, Items, RepairPreview, Step, StepKind, StepState};
+use super::preview::{parse_preview, preview_text, print};
+use crate::api::model::{ExecutionInfo, Items, Step, StepKind, StepState};
 use crate::cli::connect::{Connection, Output};
 use crate::cli::failure::Failure;
 use crate::cli::json::{self, cell, parse};
@@ -157,7 +157,7 @@ impl Steps {
 
     /// Shows the preview on standard error, and asks. Then the request names the shown step by its number.
     async fn confirm_step(&mut self, request: &mut own::ControlStepRequest) -> anyhow::Result<()> {
-        let preview: RepairPreview = parse(self.control.preview_step(request.clone()).await)?;
+        let preview = parse_preview(self.control.preview_step(request.clone()).await)?;
         preview.check().map_err(Failure::from)?;
         preview_text(&preview).lines().for_each(output::progress);
         if let Some(number) = preview.step {
@@ -190,7 +190,7 @@ impl Steps {
             revision: None,
         };
         if dry_run {
-            let preview = parse(self.control.preview_step(request).await)?;
+            let preview = parse_preview(self.control.preview_step(request).await)?;
             return print(&preview, self.output, "No other step runs again.");
         }
         if !yes && confirm::has_terminal() {

@@ -117,14 +117,9 @@ async fn one_command_finishes_the_refunds_and_pays_again_and_the_next_one_takes_
 
     bank.lock().unwrap().broken.insert("s3".to_owned());
     let done = line(&server, "instance repair run --start-over --output json").await.json();
-    // The waiting run starts its children over by itself. The last pass may find that s3 has failed again.
-    let listed = |treatment: &str| {
-        let groups = done["groups"].as_array().unwrap().iter();
-        let groups = groups.filter(|it| it["treatment"] == treatment);
-        groups.flat_map(|it| it["instanceIds"].as_array().unwrap().clone()).collect::<Vec<_>>()
-    };
+    // The waiting run has started its children over by itself, and the result says so.
     assert_eq!(groups(&done)[0], "3 handlerRunsAgain", "{done}");
-    assert_eq!(listed("startsOver")[..2], listed("handlerRunsAgain")[..2], "{done}");
+    assert!(groups(&done).contains(&"3 startsOver".to_owned()), "{done}");
     server.client().wait("run").await;
     let balances = ["s1", "s2", "s3"].map(|it| bank.lock().unwrap().balances[it]);
     assert_eq!(balances, [1, 1, 0]);

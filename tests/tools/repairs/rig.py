@@ -124,6 +124,10 @@ class Hub:
         command = [DURAHUB, *words.split(), "--endpoint", self._endpoint]
         return subprocess.run(command, env=environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=LIMIT)
 
+    def begin(self, words):
+        """Starts a command. Its standard output also has its messages."""
+        return self._spawn(DURAHUB, *words.split(), "--endpoint", self._endpoint, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
     def run(self, words, code=0):
         """Runs a command that must have this exit code, or any with None. Returns all that it has printed."""
         ended = self.call(words)

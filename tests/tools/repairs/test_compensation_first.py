@@ -112,7 +112,7 @@ def test_parent_does_not_see_the_failure_of_a_child_that_starts_over_after_its_r
     assert (hub.end("shop"), hub.ledger.effects) == ("shipped", ["charge", "refund", "charge", "ship"])
 
 
-def start_over_during_refund(hub, parent):
+def begin_refund(hub, parent):
     hub.ledger.down.add("ship")
     hub.ledger.slow.add("refund")
     hub.compensate(order, undo)
@@ -120,7 +120,25 @@ def start_over_during_refund(hub, parent):
     hub.start(parent, "shop")
     until(lambda: "refund" in hub.ledger.attempts)
     hub.ledger.down.clear()
+
+
+def start_over_during_refund(hub, parent):
+    begin_refund(hub, parent)
     hub.run("instance repair shop --start-over --no-wait")
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_result_names_a_start_over_only_if_it_has_happened(hub, is_cancelled):
+    begin_refund(hub, cheque_shop)
+    repair = hub.begin("instance repair shop --start-over")
+    next(line for line in repair.stdout if "waits for a handler" in line)
+    if is_cancelled:
+        hub.run("instance cancel shop")
+        repair.wait()
+    hub.ledger.slow.clear()
+    result = repair.stdout.read()
+    hub.end("shop")
+    assert ("1 starts over (order)" in result, hub.ledger.effects.count("charge") == 2) == (not is_cancelled,) * 2, result
 
 
 def test_parent_does_not_see_the_failure_of_a_child_that_starts_over_after_its_running_handler(hub):
