@@ -21,6 +21,7 @@ use crate::store::KeyValueEngine;
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Pause after the format could not be stored.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+
 /// The newest format that another member is known to open.
 fn known_format(reports: &ReportCollector, node: u64) -> u32 {
     let sets = &reports.command_sets;

@@ -5,7 +5,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use serde_json::Value;
 
@@ -36,13 +35,8 @@ async fn frozen_database_says_how_much_space_it_needs_and_is_split_whole_despite
     nodes.leave_free(15 + missing + 1);
     for shard in ["shard-1.1", "shard-5.1"] {
         nodes.cluster.launch(1);
-        // A poll of the usual length could miss the whole split.
-        let began = std::time::Instant::now();
-        while !exists(shard) && began.elapsed() < RECOVERY_LIMIT {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        until("the split reaches the shard", async || exists(shard)).await;
         nodes.cluster.kill9(1);
-        assert!(exists(shard), "{}", nodes.cluster.node(1).log());
     }
     nodes.cluster.restart(1).await;
     until("the shared database is deleted", async || !exists("current") && !exists("1")).await;

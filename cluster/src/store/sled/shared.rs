@@ -101,7 +101,9 @@ impl SharedDatabase {
 
     fn missing_bytes(&self) -> io::Result<u64> {
         let disk = self.reserve.disk()?;
-        let mut needed = disk.start_bytes();
+        // An interrupted split may have used this room, and must still go on.
+        let is_first = self.open_shards().len() == shard_count(self.options.groups);
+        let mut needed = if is_first { disk.start_bytes() } else { 0 };
         for shard in self.open_shards() {
             let mut rows = RowTotals::default();
             self.visit_rows(shard, |_, (key, value)| {
