@@ -101,10 +101,6 @@ impl std::error::Error for Failure {}
 /// Converts the error response of a server to a message with an exit code.
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
-        if status.code() == Code::Unimplemented {
-            let text = "the server has another version without this call; use the binary of the server's version";
-            return Failure::new(Reason::Refused, text).because(ErrorReason::NotSupported);
-        }
         let reason = match status.code() {
             Code::NotFound => Reason::NotFound,
             Code::InvalidArgument

@@ -31,7 +31,9 @@ pub struct FamilyCheck {
 
 impl FamilyCheck {
     /// Begins with the query for the chosen orchestration.
-    pub fn new(query: GetRepair) -> FamilyCheck {
+    pub fn new(mut query: GetRepair) -> FamilyCheck {
+        query.is_reset =
+            query.step.is_some() && !query.options.as_ref().is_some_and(|it| it.to_end);
         let root = ChildCheck { query: query.clone(), ..Default::default() };
         FamilyCheck { query, open: VecDeque::from([root]), ..Default::default() }
     }

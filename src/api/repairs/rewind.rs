@@ -226,6 +226,5 @@ fn query(
     step: Option<StepRef>,
     options: command::RepairOptions,
 ) -> GetRepair {
-    let (at, is_reset) = (InstanceKey::new(hub, id), step.is_some() && !options.to_end);
-    GetRepair { at, step, is_reset, options: Some(options), ..Default::default() }
+    GetRepair { at: InstanceKey::new(hub, id), step, options: Some(options), ..Default::default() }
 }

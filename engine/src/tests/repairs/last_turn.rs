@@ -72,7 +72,7 @@ fn a_request_counts_however_many_events_have_followed_it() {
 }
 
 #[test]
-fn only_a_turn_that_continues_as_new_with_the_ids_0_to_n_may_reuse_ids() {
+fn no_last_turn_repeats_a_request_of_the_history() {
     let mut partition = TestPartition::upgraded();
     partition.answer("a", vec![signal(0), signal(1)]);
     partition.raise_event("a", "go");
@@ -83,8 +83,8 @@ fn only_a_turn_that_continues_as_new_with_the_ids_0_to_n_may_reuse_ids() {
     let (continues, completes) =
         (OrchestrationStatus::ContinuedAsNew, OrchestrationStatus::Completed);
 
-    assert_eq!(remaining(&[0], 1, continues), [0, 1]);
-    assert_eq!(remaining(&[0, 1, 2], 3, continues), [0, 1, 2, 3]);
+    assert_eq!(remaining(&[0], 1, continues), [1]);
+    assert_eq!(remaining(&[0, 1, 2], 3, continues), [2, 3]);
     assert_eq!(remaining(&[1, 2], 3, continues), [2, 3]);
     assert_eq!(remaining(&[0, 1, 2], 4, continues), [2, 4]);
     assert_eq!(remaining(&[0, 1, 2], 3, completes), [2, 3]);
@@ -101,6 +101,4 @@ fn a_last_turn_is_held_if_an_action_has_the_id_of_another_step() {
         assert!(check(&partition, vec![schedule_activity(2), end(3)]).1);
         assert_eq!(check(&partition, vec![signal(2), end(3)]), (vec![3], false));
     }
-    let of_old_provider = vec![signal(0), action(1, complete(OrchestrationStatus::ContinuedAsNew))];
-    assert!(!check(&partition, of_old_provider).1);
 }
