@@ -71,9 +71,9 @@ OUTAGE.forEach(clearSignal);
 pageTest("The run counts its failed children, and each number of the plan leads to its instances.", async (page) => {
   await openRepair(page);
   await shows(page, "#headline", /^1 of 200 children has failed\.[^]*Waiting for the compensation of child payout-/);
-  await shows(page, "table.plan", /70 run their handlers again/);
+  await shows(page, "table.plan", /70 need a person: the handler cannot continue.*add --start-over/);
   await letThemStartOver(page);
-  await shows(page, "#action p", /^Runs again: All steps of 70 undone instances/);
+  await shows(page, "#action p", /^Runs again: all steps of 70 undone instances/);
 
   await link(page.locator("table.plan"), "70").click();
   await page.locator(".examples").waitFor();

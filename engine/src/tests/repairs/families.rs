@@ -70,7 +70,8 @@ fn no_repair_starts_a_child_again_while_a_descendant_runs() {
             assert_eq!(partition.try_repair(step), Err(reason), "{continues_as_new} {is_purged}");
         }
         partition.propose(terminate("grandchild", None, false));
-        partition.try_repair(if is_purged { None } else { number(0) }).unwrap();
+        assert_eq!(partition.try_repair(None), Err(SkipReason::Stopped));
+        partition.try_repair(number(0)).unwrap();
     }
 }
 
