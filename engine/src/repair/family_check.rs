@@ -55,7 +55,8 @@ impl FamilyCheck {
         self.open.iter().filter(|_| self.found.refusal.is_none()).map(complete).collect()
     }
 
-    /// The descendants that a reset forgets will send their events anew. Only their answers show who they are, so the root is asked again.
+    /// A child has sent `price`, and a reset starts this child over. The child will send `price` again, so the old event must not arrive.
+    /// The check knows these senders only after all descendants have answered, and then asks the root a second time.
     fn drop_events_of_forgotten(&mut self) {
         let forgotten: BTreeSet<_> = self.forgotten.iter().map(|(instance, ..)| instance).collect();
         let mut senders = std::mem::take(&mut self.root.senders);

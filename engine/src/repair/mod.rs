@@ -251,7 +251,7 @@ impl Rewrite {
         }
         let (mut rewrite, clearance) = match gate.pass(record, rerun) {
             Ok(clearance) => (compute()?, clearance),
-            // A refusal by the history comes first, so that an operator does not terminate or waive a handler in vain.
+            // If the history forbids the repair too, report that reason. Terminating or waiving the handler would not help.
             Err(reason @ (RunningHandler | DueCompensation | Waived)) => {
                 return Err(compute().err().unwrap_or_else(|| refusal(reason)));
             }

@@ -285,7 +285,7 @@ pub(crate) struct Obstacle {
     /// The chosen orchestration, or the relative that is the cause.
     pub(crate) instance: String,
     pub(crate) see: See,
-    /// What has happened, and what to do instead.
+    /// The cause of the refusal and the advice, as one sentence.
     pub(crate) text: String,
     /// The number of the first step that is the cause.
     step: u32,

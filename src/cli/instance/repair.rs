@@ -22,7 +22,7 @@ use crate::cli::json::parse;
 use crate::cli::{confirm, output};
 use crate::telemetry::logs;
 
-/// Each pass that repairs a child writes its parent's history anew. So the pause between two passes doubles.
+/// Each pass that repairs a child rewrites its parent's history. So the pause between two passes doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 
