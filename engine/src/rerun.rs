@@ -190,7 +190,7 @@ impl Clearance {
 /// Answers for one orchestration. Commands and previews use the same gate.
 #[derive(Clone, Copy)]
 pub(crate) struct Gate<'a> {
-    view: &'a dyn View,
+    pub(crate) view: &'a dyn View,
     at: &'a InstanceKey,
     command_set: u32,
 }

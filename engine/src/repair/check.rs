@@ -7,7 +7,7 @@ use super::preview::{group, groups, merge};
 use super::renewal::overdue_timers;
 use super::rewind::check_wrapped_cause;
 use super::{
-    ChildNeed, History, Rewrite, Step, StepEffect, StepGroup, StepKind, TimerShift,
+    ChildNeed, History, Rewrite, Step, StepEffect, StepGroup, StepKind, Subject,
     needs_of_failed_parent,
 };
 use crate::command::{Feature, RepairOptions, Revision};
@@ -140,17 +140,6 @@ pub struct UndoneBy {
     pub is_complete: bool,
 }
 
-impl UndoneBy {
-    fn of(record: &InstanceRecord) -> Option<UndoneBy> {
-        let handler = if record.is_undone() { record.handler() } else { None };
-        let ancestor = Some(record.undone_with()).filter(|it| !it.is_empty());
-        Some(UndoneBy {
-            instance: ancestor.or_else(|| handler.map(|it| it.instance.as_str()))?.to_owned(),
-            is_complete: handler.is_some_and(|it| !it.is_due()),
-        })
-    }
-}
-
 /// The steps that a repair takes as done, and the later ones that may have undone them.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Compensation {
@@ -173,75 +162,60 @@ pub struct ChildCheck {
     pub step: StepGroup,
 }
 
-/// What the repair of an ancestor, or its own repair, does with an orchestration.
-enum Fate {
-    /// It gets a new history.
-    Rewritten,
-    /// It may start from its beginning.
-    Forgotten,
-    /// It forgets a termination that has come after its failure.
-    Released,
-    Stays,
-    /// It stays, and gives its failure or its termination to its parent.
-    GivesFailure,
-    Refused(SkipReason),
-}
-
 impl GetRepair {
     pub(crate) fn answer(&self, view: &dyn View) -> RepairAnswer {
-        let is_meant = |record: &InstanceRecord| {
-            self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
-        };
         let mut record = match read::head(view, &self.at) {
-            Some(record) if is_meant(&record) => record,
+            Some(record) if record.fits_parent(self.parent.as_ref()) => record,
             other => return self.answer_without_child(view, other.as_ref()),
         };
         if self.parent.is_some() {
             // The ancestors have answered for themselves.
             record.leave_compensation();
         }
-        let answer = self.answer_for(view, &record);
+        let history = History::read(view, &self.at, &record);
+        let (gate, options, now) = (self.gate(view), self.options.as_ref(), self.now);
+        let subject = Subject { gate, history: &history, record: &record, options, now };
         RepairAnswer {
             revision: Some(Revision::of(&record)),
             execution_id: record.execution_id().to_owned(),
             parent: record.parent_ref(),
-            ..answer
+            ..self.answer_for(subject)
         }
     }
 
-    fn answer_for(&self, view: &dyn View, record: &InstanceRecord) -> RepairAnswer {
-        let history = || History::read(view, &self.at, record);
-        // A parent waits for an unfinished compensation.
-        let keeps_failure = record.due_handler().is_none();
-        match self.fate(self.gate(view), record) {
-            Fate::Refused(reason) => refusal(reason),
-            Fate::Stays => RepairAnswer::default(),
-            Fate::GivesFailure => RepairAnswer { keeps_failure, ..Default::default() },
-            Fate::Released => {
-                let (history, released) = (history(), vec![self.at.instance.clone()]);
-                let rewrite =
-                    Rewrite { children: needs_of_failed_parent(&history), ..Default::default() };
-                RepairAnswer {
-                    keeps_failure: keeps_failure && self.need() == ChildNeed::Continuation,
-                    hazards: Some(Hazards { released, ..Default::default() }),
-                    children: self.child_checks(view, &history, &rewrite),
-                    ..Default::default()
-                }
+    /// Chooses what its own repair, or that of an ancestor, does with an orchestration.
+    fn answer_for(&self, subject: Subject<'_>) -> RepairAnswer {
+        use ChildNeed::{AnyResult, Continuation, ContinuationIfSafe, Ended, NewResult, NoStop};
+        use Phase::{Active, Cancelled, Completed, Failed, Terminated};
+        let Subject { gate, record, options, .. } = subject;
+        let takes_back = options.is_some_and(|it| it.to_end) && gate.has(Feature::FinalStops);
+        let (is_root, unchanged) = (self.parent.is_none(), RepairAnswer::default());
+        match (self.need(), record.phase()) {
+            // The command itself refuses an orchestration that has not ended.
+            _ if is_root && self.is_restart && !self.is_copy && !record.is_terminal() => unchanged,
+            _ if self.is_restart => self.forget(subject),
+            _ if is_root && takes_back && record.has_late_termination() => self.release(subject),
+            _ if is_root => self.rewrite(subject),
+            (Continuation | ContinuationIfSafe | NoStop, _)
+                if takes_back && record.has_late_termination_of_ancestor() =>
+            {
+                self.release(subject)
             }
-            Fate::Forgotten => {
-                if let Err(reason) = self.gate(view).pass(record, self.way_of_forgotten()) {
-                    return refusal_of(record, reason);
-                }
-                let history = history();
-                RepairAnswer {
-                    starts_again: self.need() == ChildNeed::NewResult,
-                    // A restart repeats only the last generation of its root.
-                    further_children: read::earlier_generations(view, &self.at, record)
-                        .filter(|_| self.parent.is_some()),
-                    ..self.describe(view, &history, record, &Rewrite::of_forgotten(&history))
-                }
+            (NewResult, Failed) => self.rewrite(subject),
+            (Continuation | ContinuationIfSafe, Terminated | Cancelled) => self.rewrite(subject),
+            (NewResult, Terminated | Cancelled) => self.forget(subject),
+            (Ended, Completed | Failed | Terminated | Cancelled) => self.forget(subject),
+            (Ended, _) => refusal(SkipReason::RunningChild),
+            // A parent waits for an unfinished compensation.
+            (AnyResult | Continuation, Failed | Terminated | Cancelled) => {
+                RepairAnswer { keeps_failure: record.due_handler().is_none(), ..unchanged }
             }
-            Fate::Rewritten => self.answer_with_rewrite(view, &history(), record),
+            (Continuation, Completed) => unchanged,
+            // Its termination would reach the parent after the reset.
+            (Continuation, phase) if self.has_message || phase != Active => {
+                refusal(SkipReason::Terminating)
+            }
+            _ => unchanged,
         }
     }
 
@@ -249,74 +223,53 @@ impl GetRepair {
         Gate::of_query(view, &self.at, self.command_set)
     }
 
-    fn fate(&self, gate: Gate<'_>, record: &InstanceRecord) -> Fate {
-        use ChildNeed::{AnyResult, Continuation, ContinuationIfSafe, Ended, NewResult, NoStop};
-        use Phase::{Active, Cancelled, Completed, Failed, Terminated};
-        let takes_back =
-            self.options.as_ref().is_some_and(|it| it.to_end) && gate.has(Feature::FinalStops);
-        if self.parent.is_none() {
-            return match () {
-                // The command itself refuses an orchestration that has not ended.
-                () if self.is_restart && !self.is_copy && !record.is_terminal() => Fate::Stays,
-                () if self.is_restart => Fate::Forgotten,
-                () if takes_back && record.has_late_termination() => Fate::Released,
-                () => Fate::Rewritten,
-            };
-        }
-        match (self.need(), record.phase()) {
-            _ if self.is_restart => Fate::Forgotten,
-            (Continuation | ContinuationIfSafe | NoStop, _)
-                if takes_back && record.has_late_termination_of_ancestor() =>
-            {
-                Fate::Released
-            }
-            (NewResult, Failed) | (Continuation | ContinuationIfSafe, Terminated | Cancelled) => {
-                Fate::Rewritten
-            }
-            (NewResult, Terminated | Cancelled)
-            | (Ended, Completed | Failed | Terminated | Cancelled) => Fate::Forgotten,
-            (Ended, _) => Fate::Refused(SkipReason::RunningChild),
-            (AnyResult | Continuation, Failed | Terminated | Cancelled) => Fate::GivesFailure,
-            (Continuation, Completed) => Fate::Stays,
-            // Its termination would reach the parent after the reset.
-            (Continuation, phase) if self.has_message || phase != Active => {
-                Fate::Refused(SkipReason::Terminating)
-            }
-            _ => Fate::Stays,
+    /// The orchestration forgets a termination that has come after its failure.
+    fn release(&self, subject: Subject<'_>) -> RepairAnswer {
+        let released = vec![self.at.instance.clone()];
+        let children = needs_of_failed_parent(subject.history);
+        let is_awaited = self.need() == ChildNeed::Continuation;
+        RepairAnswer {
+            keeps_failure: is_awaited && subject.record.due_handler().is_none(),
+            hazards: Some(Hazards { released, ..Default::default() }),
+            children: self.child_checks(subject, &Rewrite { children, ..Default::default() }),
+            ..Default::default()
         }
     }
 
-    fn way_of_forgotten(&self) -> Rerun {
-        match () {
+    /// The orchestration may start from its beginning.
+    fn forget(&self, subject: Subject<'_>) -> RepairAnswer {
+        let Subject { gate, history, record, .. } = subject;
+        let way = match () {
             () if self.is_copy => Rerun::Copy,
             () if self.is_restart => Rerun::Restart,
             () if self.is_reset => Rerun::ChildOfReset,
             () => Rerun::ChildOfRewind,
+        };
+        if let Err(reason) = gate.pass(record, way) {
+            return refusal_of(record, reason);
+        }
+        let earlier = read::earlier_generations(gate.view, &self.at, record);
+        RepairAnswer {
+            starts_again: self.need() == ChildNeed::NewResult,
+            // A restart repeats only the last generation of its root.
+            further_children: earlier.filter(|_| self.parent.is_some()),
+            ..self.describe(subject, &Rewrite::of_forgotten(history))
         }
     }
 
-    fn answer_with_rewrite(
-        &self,
-        view: &dyn View,
-        history: &History,
-        record: &InstanceRecord,
-    ) -> RepairAnswer {
-        let (step, options) = (self.step.as_ref(), self.options.as_ref());
-        let rewrite = Rewrite::of(self.gate(view), history, record, step, options);
-        let rewrite = rewrite.and_then(|(rewrite, _)| match step {
-            Some(_) => Ok(rewrite),
-            None => check_wrapped_cause(history, options).map(|()| rewrite),
-        });
-        match rewrite {
-            Ok(rewrite) => {
-                let mut answer = self.describe(view, history, record, &rewrite);
-                answer.steps.extend(unlisted_steps(history, record, &rewrite));
+    /// The orchestration gets a new history.
+    fn rewrite(&self, subject: Subject<'_>) -> RepairAnswer {
+        let Subject { history, record, .. } = subject;
+        let check = || self.step.as_ref().map_or_else(|| check_wrapped_cause(subject), |_| Ok(()));
+        match subject.reset_or_rewind(self.step.as_ref()).and_then(|it| check().map(|()| it)) {
+            Ok((rewrite, ..)) => {
+                let mut answer = self.describe(subject, &rewrite);
+                answer.steps.extend(unlisted_steps(subject, &rewrite));
                 answer
             }
             Err((reason, steps)) => {
                 // The first step has another meaning than the others.
                 let (first, others) = steps.split_at(steps.len().min(1));
-
                 let failed = first.first().filter(|_| reason == SkipReason::NewSteps);
                 RepairAnswer {
                     steps: [first, others].map(|it| groups(history, it.iter().copied())).concat(),
@@ -328,31 +281,24 @@ impl GetRepair {
     }
 
     /// Says what a safe rewrite does.
-    fn describe(
-        &self,
-        view: &dyn View,
-        history: &History,
-        record: &InstanceRecord,
-        rewrite: &Rewrite,
-    ) -> RepairAnswer {
+    fn describe(&self, subject: Subject<'_>, rewrite: &Rewrite) -> RepairAnswer {
+        let Subject { gate: Gate { view, .. }, history, record, .. } = subject;
         let mut steps = merge(rewrite.effects.iter().map(|it| group(history, *it)));
-        let shift = TimerShift::of(self.gate(view), record, self.options.as_ref(), self.now);
-        let timers = overdue_timers(history, rewrite, shift, self.now);
+        let timers = overdue_timers(subject, rewrite).into_iter();
         steps.extend(timers.map(|it| group(history, (it, StepEffect::FiresAtOnce))));
 
         let rules = read::end_rules_of(view, self.at.hub).unwrap_or_default();
         let has_ended_child =
             |step: &Step| step.child.is_some() && step.last.is_some_and(|end| rewrite.keeps(end));
-        let is_continued_child = rewrite.mode.is_to_end() && self.parent.is_some();
+        let is_to_end = rewrite.mode.is_to_end();
+        let continued = (is_to_end && self.parent.is_some()).then(|| self.at.instance.clone());
         let hazards = Hazards {
             has_deadline: rules.deadline_for(record, self.now).is_some(),
-            continued_children: Vec::from_iter(
-                is_continued_child.then(|| self.at.instance.clone()),
-            ),
-            may_leave_descendants: rewrite.mode.is_to_end()
+            continued_children: Vec::from_iter(continued),
+            may_leave_descendants: is_to_end
                 && (history.steps.iter().any(has_ended_child)
                     || read::earlier_generations(view, &self.at, record).is_some()),
-            ..Hazards::of(history, record, rewrite)
+            ..Hazards::of(subject, rewrite)
         };
         let arriving = rewrite.steps_with(StepEffect::ArrivesAgain);
         let senders: BTreeSet<_> =
@@ -362,7 +308,7 @@ impl GetRepair {
             step: rewrite.mode.reset_step().map(|step| step as u32),
             compensation: rewrite.mode.reset_step().and_then(|step| compensation(history, step)),
             hazards: Some(hazards),
-            children: self.child_checks(view, history, rewrite),
+            children: self.child_checks(subject, rewrite),
             senders: senders.into_iter().collect(),
             ..Default::default()
         }
@@ -374,32 +320,25 @@ impl GetRepair {
         view: &dyn View,
         other: Option<&InstanceRecord>,
     ) -> RepairAnswer {
-        if matches!(self.need(), ChildNeed::NoStop | ChildNeed::ContinuationIfSafe) {
-            return RepairAnswer::default();
-        }
-        let starts_again = self.need() != ChildNeed::Ended;
-        let is_replaced =
-            other.is_some_and(|it| it.parent().is_none() && it.created() >= self.since);
-        if self.has_message && self.need() == ChildNeed::Continuation {
+        use ChildNeed::{Continuation, ContinuationIfSafe, Ended, NoStop};
+        let starts_again = self.need() != Ended;
+        let is_replaced = self.options.is_some()
+            && other.is_some_and(|it| it.parent().is_none() && it.created() >= self.since);
+        match self.need() {
+            NoStop | ContinuationIfSafe => return RepairAnswer::default(),
             // A termination may follow the message that the child still lacks.
-            return refusal(SkipReason::Terminating);
+            Continuation if self.has_message => return refusal(SkipReason::Terminating),
+            Ended if self.has_message && !self.is_restart => {
+                return refusal(SkipReason::RunningChild);
+            }
+            _ if self.has_message => return RepairAnswer::default(),
+            _ if starts_again && is_replaced => return refusal(SkipReason::ChildReplaced),
+            Continuation => return refusal(SkipReason::ChildPurged),
+            _ => {}
         }
-        if self.has_message {
-            return if starts_again || self.is_restart {
-                RepairAnswer::default()
-            } else {
-                refusal(SkipReason::RunningChild)
-            };
-        }
-        if starts_again && is_replaced && self.options.is_some() {
-            return refusal(SkipReason::ChildReplaced);
-        }
-        if self.need() == ChildNeed::Continuation {
-            return refusal(SkipReason::ChildPurged);
-        }
+        let way = if self.is_copy { Rerun::Copy } else { Rerun::Restart };
         if let Some(other) = other.filter(|_| starts_again)
-            && let Err(reason) =
-                self.gate(view).pass(other, if self.is_copy { Rerun::Copy } else { Rerun::Restart })
+            && let Err(reason) = self.gate(view).pass(other, way)
         {
             return refusal_of(other, reason);
         }
@@ -416,27 +355,21 @@ impl GetRepair {
         RepairAnswer { starts_again, further_children, lost_handler, ..Default::default() }
     }
 
-    fn child_checks(
-        &self,
-        view: &dyn View,
-        history: &History,
-        rewrite: &Rewrite,
-    ) -> Vec<ChildCheck> {
-        let receivers = receivers_of_messages(view, history);
+    fn child_checks(&self, subject: Subject<'_>, rewrite: &Rewrite) -> Vec<ChildCheck> {
+        let history = subject.history;
+        let receivers = receivers_of_messages(subject.gate.view, history);
         let check = |(number, need): &(usize, ChildNeed)| {
             let step = &history.steps[*number];
             let (item, child) = step.child.as_ref()?;
             let at = InstanceKey::new(self.at.hub, child.instance.clone());
             let handler = child.report.as_ref().and_then(|it| it.handler.as_ref());
+            let parent = ParentRef { instance: self.at.instance.clone(), link: child.link(item) };
             let query = GetRepair {
                 has_message: step.last.is_none() && receivers.contains(&at),
                 at,
                 step: matches!(need, ChildNeed::Continuation | ChildNeed::ContinuationIfSafe)
                     .then(StepRef::default),
-                parent: Some(ParentRef {
-                    instance: self.at.instance.clone(),
-                    link: child.link(item),
-                }),
+                parent: Some(parent),
                 need: rewrite.need_of(child, *need).into(),
                 options: self.options.as_ref().map(RepairOptions::of_child),
                 now: self.now,
@@ -465,12 +398,19 @@ fn refusal(reason: SkipReason) -> RepairAnswer {
 /// Also names the handler or the ancestor that is the cause.
 fn refusal_of(record: &InstanceRecord, reason: SkipReason) -> RepairAnswer {
     let due = record.due_handler().filter(|_| reason == SkipReason::DueCompensation);
-    let due = due.map(|it| UndoneBy { instance: it.clone(), ..Default::default() });
-    RepairAnswer { undone: due.or_else(|| UndoneBy::of(record)), ..refusal(reason) }
+    let handler = record.handler().filter(|_| record.is_undone());
+    let ancestor = Some(record.undone_with()).filter(|it| !it.is_empty());
+    let cause = due.map(String::as_str).or(ancestor).or_else(|| Some(&handler?.instance));
+    let is_complete = handler.is_some_and(|it| !it.is_due());
+    let undone = cause.map(|it| UndoneBy { instance: it.to_owned(), is_complete });
+    RepairAnswer { undone, ..refusal(reason) }
 }
 
 /// Returns what a repair does with things that are no steps of the history: lost events, and the steps of an earlier repair.
-fn unlisted_steps(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Vec<StepGroup> {
+fn unlisted_steps(
+    Subject { history, record, .. }: Subject<'_>,
+    rewrite: &Rewrite,
+) -> Vec<StepGroup> {
     let group = |effect: StepEffect, kind: StepKind, name: &str, count| StepGroup {
         effect: effect.into(),
         kind: kind.into(),
@@ -480,15 +420,9 @@ fn unlisted_steps(history: &History, record: &InstanceRecord, rewrite: &Rewrite)
         number: history.steps.len() as u32,
         further_instances: 0,
     };
-    let lost = Some(record.kept().dropped()).filter(|count| *count > 0);
-    let lost = lost.map(|count| {
-        group(
-            StepEffect::Dropped,
-            StepKind::EventReceived,
-            "An event beyond the limits of a history",
-            count,
-        )
-    });
+    let (name, count) = ("An event beyond the limits of a history", record.kept().dropped());
+    let lost =
+        (count > 0).then(|| group(StepEffect::Dropped, StepKind::EventReceived, name, count));
     let repeated =
         rewrite.due_turn.iter().flat_map(|turn| &turn.steps).filter(|it| it.failure.is_some());
     let repeated = repeated.map(|RepeatedStep { name, .. }| {

@@ -9,17 +9,15 @@
 
 use std::collections::BTreeMap;
 
-use super::failures::{is_nondeterminism, names_failed_step, quotes_words};
+use super::failures::{has_error_of, is_nondeterminism};
 use super::last_steps::LastSteps;
 use super::rewind::check_allowed;
 use super::{
-    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, TimerShift,
-    knows_open_calls,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, Subject, TimerShift,
 };
-use crate::command::{Feature, RepairOptions};
+use crate::command::Feature;
 use crate::decide::instances::backlog;
-use crate::rerun::Gate;
-use crate::state::{InstanceRecord, Phase, SkipReason};
+use crate::state::{InstanceRecord, Phase, RepairTurn, SkipReason};
 
 /// What the turn after the repair must know.
 #[derive(Default)]
@@ -34,62 +32,52 @@ pub(crate) struct ExpectedTurn {
     pub(crate) arrivals: Vec<usize>,
     /// Whether a step runs again, so that no event may wait in a backlog.
     pub(crate) needs_all_events: bool,
-    /// These are the fields of [`RepairTurn`](crate::state::RepairTurn).
-    pub(crate) is_after_bug: bool,
-    pub(crate) needs_reported_end: bool,
-    pub(crate) is_overtaken: bool,
+    /// The flags of the stored turn. Its lists are empty.
+    pub(crate) flags: RepairTurn,
+    /// See [`RepairTurn::timeouts`] and [`RepairTurn::backoffs`].
     pub(crate) timeouts: Vec<usize>,
     pub(crate) backoffs: Vec<usize>,
 }
 
 pub(super) fn rewrite(
-    gate: Gate<'_>,
-    history: &History,
-    record: &InstanceRecord,
-    options: &RepairOptions,
-    now: i64,
+    subject: Subject<'_>,
     is_planned: &dyn Fn(u64) -> bool,
 ) -> Result<Rewrite, Refusal> {
-    check_state(history, record, options)?;
+    let Subject { history, record, options, now, .. } = subject;
+    check_state(subject)?;
     let last = LastSteps::of(history);
     let mut continuation = Continuation {
         history,
         record,
-        overdue_until: now.saturating_sub(TimerShift::of(gate, record, Some(options), now).time),
-        sent_bytes: sent_bytes(gate, history, record),
-        has_step_error: has_step_error(history, &last),
+        overdue_until: now.saturating_sub(TimerShift::of(subject).time),
+        sent_bytes: sent_bytes(subject),
+        has_step_error: has_error_of(history, last.steps.iter().map(|it| &history.steps[*it])),
         last,
-        rewrite: Rewrite {
-            keeps_calls: knows_open_calls(record, Some(options)),
-            ..Default::default()
-        },
+        rewrite: Rewrite { keeps_calls: subject.knows_open_calls(), ..Default::default() },
         turn: ExpectedTurn::default(),
     };
-    continuation.take_failures_back(options);
+    continuation.take_failures_back(options.is_some_and(|it| it.repeats_failed));
     continuation.continue_open_steps()?;
     continuation.check(is_planned)?;
     Ok(continuation.finish())
 }
 
 /// The record has not counted the inputs from before an upgrade, so this reads them.
-fn sent_bytes(gate: Gate<'_>, history: &History, record: &InstanceRecord) -> u64 {
+fn sent_bytes(Subject { gate, history, record, .. }: Subject<'_>) -> u64 {
     let inputs = (0..history.stored).filter_map(|index| history.omitted_input(index));
     let omitted =
         if gate.has(Feature::SentSizes) { inputs.map(|it| it.len() as u64).sum() } else { 0 };
     record.history().bytes().saturating_sub(omitted)
 }
 
-fn check_state(
-    history: &History,
-    record: &InstanceRecord,
-    options: &RepairOptions,
-) -> Result<(), Refusal> {
+fn check_state(subject: Subject<'_>) -> Result<(), Refusal> {
+    let Subject { history, record, .. } = subject;
     let refuse = |reason| Err((reason, Vec::new()));
     match record.phase() {
         Phase::Failed if record.kept().dropped() > 0 => refuse(SkipReason::EventsDropped),
         // Nothing says any more which step has failed, so the code could begin it like a new one.
         Phase::Failed if record.repair().lacks_requests() => refuse(SkipReason::InterruptedRepair),
-        Phase::Failed => check_allowed(history, history.stored.saturating_sub(1), Some(options)),
+        Phase::Failed => check_allowed(subject),
         // Its children would have to wait for a turn that does not come.
         Phase::Active if record.is_suspended() || record.is_held() => refuse(SkipReason::OpenStep),
         // The repair begins a new generation, which the result of an activity or an entity call would not reach.
@@ -99,15 +87,6 @@ fn check_state(
         }
         _ => refuse(SkipReason::WrongStatus),
     }
-}
-
-/// Whether the orchestration has failed with the error of a step, and not with one of its own.
-fn has_step_error(history: &History, last: &LastSteps<'_>) -> bool {
-    let mut failures =
-        last.steps.iter().filter_map(|it| history.failure(&history.steps[*it]).flatten());
-    history
-        .error()
-        .is_some_and(|error| names_failed_step(error) || failures.any(|it| quotes_words(error, it)))
 }
 
 struct Continuation<'a> {
@@ -125,11 +104,10 @@ struct Continuation<'a> {
 
 impl Continuation<'_> {
     /// Removes the failures of the last steps. A child that is in no plan gives its failure again.
-    fn take_failures_back(&mut self, options: &RepairOptions) {
+    fn take_failures_back(&mut self, repeats_failed: bool) {
         let history = self.history;
         // Otherwise the code may have given the step up, and has only waited for its end.
-        let repeats_own =
-            self.record.reports_ends() || self.has_step_error || options.repeats_failed;
+        let repeats_own = self.record.reports_ends() || self.has_step_error || repeats_failed;
         for (&failure, &number) in &self.last.failed {
             let step = &history.steps[number];
             if self.last.pending.kept_failures.contains(&failure) {
@@ -155,9 +133,8 @@ impl Continuation<'_> {
     /// Removes the timers with which retry policies have answered the removed failures.
     fn remove_policy_timers(&mut self) {
         let (history, rewrite) = (self.history, &mut self.rewrite);
-        rewrite
-            .removed
-            .extend(self.last.pending.last_timers.iter().map(|it| history.steps[*it].first));
+        let last_timers = self.last.pending.last_timers.iter();
+        rewrite.removed.extend(last_timers.map(|it| history.steps[*it].first));
         // For each turn, the number of its closing timers that stay with their failures.
         let mut staying: BTreeMap<u32, usize> = BTreeMap::new();
         let mut has_removal = BTreeMap::new();
@@ -171,11 +148,7 @@ impl Continuation<'_> {
         {
             match staying.get_mut(turn) {
                 Some(count @ 1..) => *count -= 1,
-                _ => {
-                    let timer = &history.steps[*number];
-                    rewrite.removed.extend([timer.first].into_iter().chain(timer.last));
-                    rewrite.unused_ids.push(history.events[timer.first].event_id);
-                }
+                _ => rewrite.remove_timer(history, *number),
             }
         }
         rewrite.unused_ids.sort_unstable();
@@ -210,11 +183,11 @@ impl Continuation<'_> {
         let last_steps = || last.steps.iter().map(|it| (*it, &history.steps[*it]));
         let repeats_child = last_steps()
             .any(|(_, step)| step.child.as_ref().is_some_and(|(item, _)| is_planned(item.number)));
-        let has_failure = last_steps().any(|(_, step)| history.failure(step).is_some());
+        let has_failure = last_steps().any(|(_, step)| history.has_failed(step));
         let arrivals = last.arrivals(last.turn + 1, &is_overdue);
         self.turn.last_turn = last.turn;
-        self.turn.is_after_bug = !has_failure && !repeats_child && arrivals.is_empty();
-        self.turn.is_overtaken =
+        self.turn.flags.is_after_bug = !has_failure && !repeats_child && arrivals.is_empty();
+        self.turn.flags.is_overtaken =
             arrivals.iter().any(|it| history.steps[*it].kind == StepKind::Timer);
         self.turn.arrivals.clone_from(&arrivals);
         if self.turn.repeated.is_empty() && !repeats_child {
@@ -230,10 +203,9 @@ impl Continuation<'_> {
         }
         self.turn.needs_all_events = true;
 
-        let is_timeout =
-            |step: &Step| step.kind == StepKind::Timer && (step.last.is_some() || is_overdue(step));
-        let timeouts: Vec<_> =
-            last_steps().filter(|(_, it)| is_timeout(it)).map(|(it, _)| it).collect();
+        let timers = Vec::from_iter(last_steps().filter(|(_, it)| it.kind == StepKind::Timer));
+        let fired = timers.iter().filter(|(_, it)| it.last.is_some() || is_overdue(it));
+        let timeouts = Vec::from_iter(fired.map(|(number, _)| *number));
         if !timeouts.is_empty() {
             return Err((SkipReason::TimedOut, timeouts));
         }
@@ -241,22 +213,19 @@ impl Continuation<'_> {
         if !winners.is_empty() {
             return Err((SkipReason::Overtaken, winners));
         }
-        let is_timer = |(_, step): &(usize, &Step)| step.kind == StepKind::Timer;
-        self.turn.timeouts = last_steps().filter(is_timer).map(|(number, _)| number).collect();
+        self.turn.timeouts = timers.iter().map(|(number, _)| *number).collect();
         if last.may_be_mixed() {
             return Err((SkipReason::MixedSteps, last.steps.iter().copied().collect()));
         }
         // Code that has passed a step's error on was still waiting for that step when it failed.
-        let failures = last
-            .failed
-            .keys()
-            .filter(|it| self.has_step_error && self.rewrite.removed.contains(it));
+        let is_passed_on = |it: &&usize| self.has_step_error && self.rewrite.removed.contains(it);
+        let failures = last.failed.keys().filter(is_passed_on);
         let unseen = match failures.map(|it| history.turns[*it]).min() {
             Some(turn) => last.arrivals(turn, &is_overdue),
             None => arrivals,
         };
-        self.turn.needs_reported_end = !unseen.is_empty();
-        if self.turn.needs_reported_end && !self.record.reports_ends() {
+        self.turn.flags.needs_reported_end = !unseen.is_empty();
+        if self.turn.flags.needs_reported_end && !self.record.reports_ends() {
             return Err((SkipReason::MayHaveEnded, unseen));
         }
         self.check_old_code()
@@ -292,24 +261,13 @@ impl Continuation<'_> {
             true => history.turns.partition_point(|it| *it < history.turns[last_event]),
         };
         let mut rewrite = self.rewrite;
-        let inputs = history.steps.iter().filter_map(|step| match step.kind {
-            StepKind::EventReceived => Some(step.first),
-            kind => step.last.filter(|_| kind.is_request() && rewrite.keeps(step.first)),
-        });
-        let mut inbox: Vec<_> =
-            inputs.filter(|it| *it >= rewrite.end && !rewrite.removed.contains(it)).collect();
-        inbox.sort_unstable();
-        rewrite.inbox = inbox;
+        rewrite.inbox = rewrite.arrivals_since(history, rewrite.end);
         let can_fire = |timer: &Step| {
             rewrite.keeps(timer.first) && timer.last.is_none_or(|it| it >= rewrite.end)
         };
-        self.turn.backoffs = self
-            .last
-            .policy_timers
-            .into_iter()
-            .filter(|it| can_fire(&history.steps[*it]))
-            .collect();
-        rewrite.mode = Mode::Continuation(self.turn);
+        let backoffs = self.last.policy_timers.into_iter();
+        self.turn.backoffs = backoffs.filter(|it| can_fire(&history.steps[*it])).collect();
+        rewrite.mode = Mode::Continuation(Box::new(self.turn));
         rewrite
     }
 }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, TaskFailureDetails};
 
-use super::History;
+use super::last_turn::end_of;
+use super::steps::failure_in;
+use super::{History, Step};
 use crate::event::event_type;
 use crate::read::wraps_step_error;
 use crate::state::type_name;
@@ -29,13 +31,7 @@ pub fn is_nondeterminism(failure: &wire::TaskFailureDetails) -> bool {
 
 /// Returns the failure with which a turn reports non-determinism.
 pub fn nondeterminism_in(action: &wire::OrchestratorAction) -> Option<&wire::TaskFailureDetails> {
-    use wire::orchestrator_action::OrchestratorActionType::CompleteOrchestration;
-    match action.orchestrator_action_type.as_ref()? {
-        CompleteOrchestration(end) => {
-            end.failure_details.as_ref().filter(|it| is_nondeterminism(it))
-        }
-        _ => None,
-    }
+    end_of(action)?.failure_details.as_ref().filter(|it| is_nondeterminism(it))
 }
 
 /// Whether the orchestrator has passed on the error of a step.
@@ -57,16 +53,13 @@ pub fn comes_from_step<'a>(
         type_name(&failure.error_type) == type_name(&error.error_type)
             && failure.error_message == error.error_message
     };
-    let mut failures = events.into_iter().filter_map(|event| match event_type(event)? {
-        EventType::TaskFailed(it) => it.failure_details,
-        EventType::SubOrchestrationInstanceFailed(it) => it.failure_details,
-        EventType::EntityOperationFailed(it) => it.failure_details,
-        _ => None,
-    });
+    let quotes_step =
+        |event: EventType| failure_in(&event).flatten().is_some_and(|it| causes(it).any(is_same));
     // A type of the user, such as `AggregateNotFound`, wraps nothing.
     let is_own_type = error.error_type.contains("Aggregate")
         && !["AggregateError", "AggregateException"].contains(&type_name(&error.error_type));
-    (is_step_error(error) && !is_own_type) || failures.any(|failure| causes(&failure).any(is_same))
+    (is_step_error(error) && !is_own_type)
+        || events.into_iter().filter_map(event_type).any(quotes_step)
 }
 
 fn causes(error: &TaskFailureDetails) -> impl Iterator<Item = &TaskFailureDetails> {
@@ -90,9 +83,14 @@ pub(super) fn quotes(error: &TaskFailureDetails, failure: &TaskFailureDetails) -
         && causes(error).any(|it| it.error_message.contains(&failure.error_message))
 }
 
-/// Like [`quotes`], but not for a blank message. The Functions extension turns an empty one into a space, which any sentence contains.
-pub(super) fn quotes_words(error: &TaskFailureDetails, failure: &TaskFailureDetails) -> bool {
-    !failure.error_message.trim().is_empty() && quotes(error, failure)
+/// Whether an orchestration has failed with the error of one of these steps, and not with one of its own.
+///
+/// A blank message does not count. The Functions extension turns an empty one into a space, which any sentence contains.
+pub(super) fn has_error_of<'a>(history: &History, steps: impl Iterator<Item = &'a Step>) -> bool {
+    let Some(error) = history.error() else { return false };
+    let mut failures = steps.filter_map(|it| history.failure(it).flatten());
+    names_failed_step(error)
+        || failures.any(|it| !it.error_message.trim().is_empty() && quotes(error, it))
 }
 
 /// Whether the orchestrator has wrapped the error of a step in its own.

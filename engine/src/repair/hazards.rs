@@ -3,8 +3,7 @@
 use prost::Message as _;
 
 use super::preview::groups;
-use super::{Compensation, History, Mode, Rewrite, Step, StepGroup, StepKind};
-use crate::state::InstanceRecord;
+use super::{Compensation, History, Mode, Rewrite, Step, StepGroup, StepKind, Subject};
 
 /// The field `effect` of these steps has no meaning.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -59,7 +58,7 @@ pub struct Hazards {
 impl Hazards {
     /// For example, an order has received the event `paid`, has refunded it, and is reset to `ship`. The event stays in the history,
     /// so the order would ship without money. The engine cannot know that, but it can show the event to the operator.
-    pub(super) fn of(history: &History, record: &InstanceRecord, rewrite: &Rewrite) -> Hazards {
+    pub(super) fn of(Subject { history, record, .. }: Subject<'_>, rewrite: &Rewrite) -> Hazards {
         let before_reset = |number| rewrite.mode.reset_step().is_some_and(|target| number < target);
         // A reset to the end forgets nothing that the code has done.
         let forgets = matches!(rewrite.mode, Mode::Reset { .. });
@@ -82,7 +81,6 @@ impl Hazards {
                 may_be_undone && step.kind.has_side_effects() && begins_in_old_turn
             }),
             handlers: last_handler.into_iter().chain(record.earlier_handlers()).cloned().collect(),
-
             dropped_activities: (record.unawaited().filter(|_| rewrite.mode.is_to_end()))
                 .map_or(0, |it| it.dropped_count.saturating_sub(it.dropped.len() as u64)),
             late_stop: record.late_stop().map(|_| history.instance.clone()).unwrap_or_default(),
@@ -96,7 +94,7 @@ impl Hazards {
                 rewrite.mode.reset_step().is_none() && is_event && arrives(step.first)
             }),
             kept_failures: steps(history, |number, step| {
-                let has_finally_failed = !step.is_retried && history.failure(step).is_some();
+                let has_finally_failed = !step.is_retried && history.has_failed(step);
                 before_reset(number) && has_finally_failed && step.last.is_some_and(arrives)
             }),
             timed_out: steps(history, |_, step| {
@@ -129,7 +127,7 @@ impl Hazards {
 pub(super) fn compensation(history: &History, target: usize) -> Option<Compensation> {
     let is_work = |step: &Step| step.kind.has_side_effects() && history.failure(step).is_none();
     let failed =
-        history.steps[target..].iter().filter(|it| !it.is_retried && history.failure(it).is_some());
+        history.steps[target..].iter().filter(|it| !it.is_retried && history.has_failed(it));
     let failure = failed.filter_map(|step| step.last).min().unwrap_or(usize::MAX);
     let before = steps(history, |number, step| is_work(step) && number < target);
     let mut after =
@@ -141,6 +139,5 @@ pub(super) fn compensation(history: &History, target: usize) -> Option<Compensat
 }
 
 fn steps(history: &History, is_wanted: impl Fn(usize, &Step) -> bool) -> Vec<StepGroup> {
-    let wanted = history.steps.iter().enumerate().filter(|(number, step)| is_wanted(*number, step));
-    groups(history, wanted.map(|(number, _)| number))
+    groups(history, history.select(is_wanted))
 }

@@ -12,9 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::failures::{names_failed_step, quotes_words};
+use super::failures::has_error_of;
 use super::retry_timers::{PendingRetries, closing_timers};
-use super::rewind::StepsByEvent;
+use super::rewind::{StepsByEvent, failed_steps};
 use super::{History, Retry, Step, StepKind};
 
 pub(super) struct LastSteps<'a> {
@@ -41,11 +41,7 @@ impl<'a> LastSteps<'a> {
         retries.iter().for_each(|it| first_turns[it.step] = first_turns[it.failed]);
         let retried: BTreeSet<_> = retries.iter().map(|it| it.failed).collect();
 
-        let steps = || history.steps.iter().enumerate();
-        let failed = steps()
-            .filter(|(number, it)| !retried.contains(number) && history.failure(it).is_some());
-        let failed: StepsByEvent =
-            failed.filter_map(|(number, it)| Some((it.last?, number))).collect();
+        let failed = failed_steps(history, |number, _| retried.contains(&number));
         let closing_timers = closing_timers(history, &failed);
         let pending = pending_retries(history, &closing_timers, &failed);
         let mut policy_timers: BTreeSet<_> = retries.iter().filter_map(|it| it.timer).collect();
@@ -53,51 +49,34 @@ impl<'a> LastSteps<'a> {
             .extend(closing_timers.keys().chain(&pending.last_timers).chain(&pending.kept_timers));
 
         let requests =
-            steps().filter(|(number, it)| it.kind.is_request() && !policy_timers.contains(number));
-        let requests: Vec<_> = requests.map(|(number, _)| number).collect();
-        let unlocks = steps().filter_map(|(_, it)| it.unlock).map(|it| history.turns[it]);
+            history.select(|number, it| it.kind.is_request() && !policy_timers.contains(&number));
+        let unlocks = history.steps.iter().filter_map(|it| it.unlock).map(|it| history.turns[it]);
         let turn = requests.iter().map(|it| first_turns[*it]).chain(unlocks).max().unwrap_or(0);
-        let steps =
-            requests.into_iter().filter(|it| first_turns[*it] == turn && !retried.contains(it));
-        LastSteps {
-            history,
-            turn,
-            steps: steps.collect(),
-            failed,
-            closing_timers,
-            pending,
-            policy_timers,
-        }
+        let is_last = |it: &usize| first_turns[*it] == turn && !retried.contains(it);
+        let steps = requests.into_iter().filter(is_last).collect();
+        LastSteps { history, turn, steps, failed, closing_timers, pending, policy_timers }
     }
 
-    /// Returns the timers and events from a turn on, also the kept ones. An open timer counts if `is_overdue`.
-    pub(super) fn arrivals(
-        &self,
-        first_turn: u32,
-        is_overdue: &dyn Fn(&Step) -> bool,
-    ) -> Vec<usize> {
-        let is_since = |event: usize| self.history.turns[event] >= first_turn;
-        let has_arrived = |(number, step): &(usize, &Step)| match step.kind {
+    /// The last steps that are no timers.
+    fn work(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().map(|it| &self.history.steps[*it]).filter(|it| it.kind != StepKind::Timer)
+    }
+
+    /// Returns the timers and events from the turn `since` on, also the kept ones. An open timer counts if `is_overdue`.
+    pub(super) fn arrivals(&self, since: u32, is_overdue: &dyn Fn(&Step) -> bool) -> Vec<usize> {
+        let is_since = |event: usize| self.history.turns[event] >= since;
+        self.history.select(|number, step| match step.kind {
             StepKind::EventReceived => is_since(step.first) && !self.history.is_dropped(step),
-            StepKind::Timer if self.policy_timers.contains(number) => false,
+            StepKind::Timer if self.policy_timers.contains(&number) => false,
             StepKind::Timer => step.last.map_or_else(|| is_overdue(step), is_since),
             _ => false,
-        };
-        self.history
-            .steps
-            .iter()
-            .enumerate()
-            .filter(has_arrived)
-            .map(|(number, _)| number)
-            .collect()
+        })
     }
 
     /// Returns the events that the code has answered with a new custom status, while one of the last steps was open.
     pub(super) fn winning_events(&self) -> Vec<usize> {
         let history = self.history;
-        let steps =
-            self.steps.iter().map(|it| &history.steps[*it]).filter(|it| it.kind != StepKind::Timer);
-        let open_until = steps.map(|it| it.last.unwrap_or(usize::MAX)).max().unwrap_or(0);
+        let open_until = self.work().map(|it| it.last.unwrap_or(usize::MAX)).max().unwrap_or(0);
         let mut events = self.arrivals(self.turn + 1, &|_| false);
         events.retain(|it| {
             history.steps[*it].first < open_until && history.has_changed_status(&history.steps[*it])
@@ -111,20 +90,14 @@ impl<'a> LastSteps<'a> {
     /// That cannot happen if each earlier turn had one input, and the code answered it at once.
     pub(super) fn may_be_mixed(&self) -> bool {
         let history = self.history;
-        let steps = self.steps.iter().map(|it| &history.steps[*it]);
-        let names = steps.filter(|it| it.kind != StepKind::Timer).map(|it| history.name(it));
-        if BTreeSet::from_iter(names).len() <= 1 {
+        if BTreeSet::from_iter(self.work().map(|it| history.name(it))).len() <= 1 {
             return false;
         }
         // The start is the input of the first turn.
         let mut inputs = BTreeMap::from([(1, 1)]);
         let mut answered = BTreeSet::new();
         for step in &history.steps {
-            let input = match step.kind {
-                StepKind::EventReceived => Some(step.first),
-                kind => step.last.filter(|_| kind.is_request()),
-            };
-            input.into_iter().for_each(|it| *inputs.entry(history.turns[it]).or_default() += 1);
+            step.arrival().inspect(|it| *inputs.entry(history.turns[*it]).or_default() += 1);
             answered.extend(step.kind.is_request().then_some(step.turn));
             answered.extend(step.unlock.map(|it| history.turns[it]));
         }
@@ -132,11 +105,9 @@ impl<'a> LastSteps<'a> {
     }
 
     /// Returns the requests of the turns after `turn`, without retries.
-    pub(super) fn steps_after(&self, turn: u32) -> impl Iterator<Item = usize> {
-        let is_new = move |(number, step): &(usize, &Step)| {
-            step.turn > turn && step.kind.is_request() && !self.policy_timers.contains(number)
-        };
-        self.history.steps.iter().enumerate().filter(is_new).map(|(number, _)| number)
+    pub(super) fn steps_after(&self, turn: u32) -> Vec<usize> {
+        let is_new = |step: &Step| step.turn > turn && step.kind.is_request();
+        self.history.select(|number, step| is_new(step) && !self.policy_timers.contains(&number))
     }
 }
 
@@ -167,12 +138,7 @@ fn pending_retries(
     let failures = failed
         .range(..history.stored)
         .filter(|(event, _)| Some(history.turns[**event]) >= first_turn);
-    let mut details = history.steps.iter().filter_map(|it| history.failure(it).flatten());
-    let is_step_error = (history.error())
-        .is_some_and(|error| names_failed_step(error) || details.any(|it| quotes_words(error, it)));
-    if is_step_error && failures.count() > timers.len() {
-        pending
-    } else {
-        PendingRetries::default()
-    }
+    let has_other_cause =
+        has_error_of(history, history.steps.iter()) && failures.count() > timers.len();
+    if has_other_cause { pending } else { PendingRetries::default() }
 }

@@ -42,7 +42,7 @@ impl FilteredTurn {
     /// a generation releases its locks.
     pub fn dropped(&self) -> impl Iterator<Item = (i32, StepKind, &str)> {
         self.removed.iter().filter_map(|action| {
-            let (kind, name) = request_of(action)?;
+            let (kind, name) = step_of(action)?;
             Some((action.id, kind, name))
         })
     }
@@ -61,7 +61,7 @@ pub fn filter_last_turn(
     }
     let (end_id, end) = actions.iter().find_map(|action| Some((action.id, end_of(action)?)))?;
     let error = end.failure_details.clone().filter(may_come_from_replay);
-    if error.is_none() && !actions.iter().any(|action| request_of(action).is_some()) {
+    if error.is_none() && !actions.iter().any(|action| step_of(action).is_some()) {
         return None;
     }
     let at = turn.at();
@@ -80,12 +80,10 @@ pub fn filter_last_turn(
     }
     let known = known_requests(&history);
     let is_repeated = |it: &mut OrchestratorAction| {
-        request_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
+        step_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
     };
-    Some(FilteredTurn {
-        replay_error: None,
-        removed: actions.extract_if(.., is_repeated).collect(),
-    })
+    let removed = actions.extract_if(.., is_repeated).collect();
+    Some(FilteredTurn { replay_error: None, removed })
 }
 
 /// Whether the answer of a worker ends the generation.
@@ -126,9 +124,7 @@ pub fn misplaced_action(
         return None;
     }
     let history = History::read(view, &at, &record);
-    // Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
-    let first_id = actions.iter().map(|it| it.id).min()?;
-    if timers_after_failures(&history).any(|(id, _)| id == first_id) {
+    if may_have_given_up(&history, actions.iter().map(|it| it.id).min()?) {
         return None;
     }
     let steps: BTreeMap<_, _> = requests(&history).filter(|(id, _)| *id >= 0).collect();
@@ -140,7 +136,7 @@ pub fn misplaced_action(
             Some(OrchestrationStatus::ContinuedAsNew) => "continues as new".to_owned(),
             // A failure can have any id (R4.28), so `stops_early` judges it.
             Some(_) => return None,
-            None => format!("begins {}", request_of(action).filter(|it| *it != known)?.1),
+            None => format!("begins {}", step_of(action).filter(|it| *it != known)?.1),
         };
         let text =
             format!("the code {now} where the history has the step {} (id {})", known.1, action.id);
@@ -163,7 +159,7 @@ fn has_only_new_ids(
     (has_request || is_whole_history) && actions.iter().all(|action| action.id > highest_id)
 }
 
-fn end_of(action: &OrchestratorAction) -> Option<&CompleteOrchestrationAction> {
+pub(super) fn end_of(action: &OrchestratorAction) -> Option<&CompleteOrchestrationAction> {
     match &action.orchestrator_action_type {
         Some(Action::CompleteOrchestration(end)) => Some(end),
         _ => None,
@@ -203,18 +199,22 @@ fn may_come_from_replay(error: &TaskFailureDetails) -> bool {
 ///
 /// The SDKs number their actions in order, and the end gets the next number.
 fn stops_early(history: &History, end_id: i32, actions: &[OrchestratorAction]) -> bool {
-    // Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
-    if timers_after_failures(history).any(|(id, _)| id == end_id) {
+    if may_have_given_up(history, end_id) {
         return false;
     }
     let ids: BTreeSet<_> = requests(history).map(|(id, _)| id).collect();
     // Python gives a retry the id of the failed attempt.
-    let failed = requests(history).filter(|(_, step)| history.failure(step).is_some());
+    let failed = requests(history).filter(|(_, step)| history.has_failed(step));
     let failed: BTreeSet<_> = failed.map(|(id, _)| id).collect();
     // A lower id than all others marks a failure of the SDK itself (R4.28).
     let ends_inside =
         ids.first().zip(ids.last()).is_some_and(|(first, last)| (*first..=*last).contains(&end_id));
     ends_inside || actions.iter().any(|it| ids.contains(&it.id) && !failed.contains(&it.id))
+}
+
+/// Python compares `retry_timeout` with the real time, so a later replay can give up where an earlier one has retried.
+fn may_have_given_up(history: &History, first_id: i32) -> bool {
+    timers_after_failures(history).any(|(id, _)| id == first_id)
 }
 
 /// The timers that may be those of retries, with their ids.
@@ -233,8 +233,12 @@ fn requests(history: &History) -> impl Iterator<Item = (i32, &Step)> {
 }
 
 /// Returns the kind and the name of the step that an action begins, as [`StepKind::of`] does for an event.
-fn request_of(action: &OrchestratorAction) -> Option<(StepKind, &str)> {
-    Some(match action.orchestrator_action_type.as_ref()? {
+fn step_of(action: &OrchestratorAction) -> Option<(StepKind, &str)> {
+    request_of(action.orchestrator_action_type.as_ref()?)
+}
+
+pub(crate) fn request_of(action: &Action) -> Option<(StepKind, &str)> {
+    Some(match action {
         Action::ScheduleTask(it) => (StepKind::Activity, &it.name),
         Action::CreateSubOrchestration(it) => (StepKind::Child, &it.name),
         Action::CreateTimer(_) => (StepKind::Timer, "Timer"),

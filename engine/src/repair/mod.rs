@@ -38,8 +38,10 @@ pub(crate) use continuation::ExpectedTurn;
 pub use failures::{comes_from_step, is_nondeterminism, nondeterminism_in};
 pub use family_check::FamilyCheck;
 pub use hazards::Hazards;
-pub use last_turn::{FilteredTurn, filter_last_turn};
-pub use last_turn::{ends_generation, listed_error, misplaced_action};
+pub(crate) use last_turn::request_of;
+pub use last_turn::{
+    FilteredTurn, ends_generation, filter_last_turn, listed_error, misplaced_action,
+};
 pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
 pub use pairing::{Pairing, StepChange, StepKind};
 pub use preview::{Preview, PreviewRefusal, StepGroup, merge};
@@ -120,7 +122,7 @@ pub(crate) enum Mode {
     /// Only the turn of a termination is forgotten. It begins with this step.
     ResetToEnd { step: usize },
     /// The repair of a family. The next turn decides whether the removed requests run.
-    Continuation(ExpectedTurn),
+    Continuation(Box<ExpectedTurn>),
 }
 
 impl Mode {
@@ -129,16 +131,6 @@ impl Mode {
         match self {
             Mode::Reset { step } | Mode::ResetToEnd { step } => Some(*step),
             Mode::Rewind | Mode::RewindOfChildren | Mode::Continuation(_) => None,
-        }
-    }
-
-    /// The row in the table of the gate.
-    pub(crate) fn rerun(&self) -> Rerun {
-        match self {
-            Mode::Rewind | Mode::RewindOfChildren => Rerun::Rewind,
-            Mode::Reset { .. } => Rerun::Reset,
-            Mode::ResetToEnd { .. } => Rerun::ResetToEnd,
-            Mode::Continuation(_) => Rerun::Repair,
         }
     }
 
@@ -185,61 +177,57 @@ pub(crate) struct Rewrite {
 /// Why a repair is not safe, and the steps that are the cause.
 pub(crate) type Refusal = (SkipReason, Vec<usize>);
 
-impl Rewrite {
+/// An orchestration to repair, and the circumstances.
+#[derive(Clone, Copy)]
+pub(crate) struct Subject<'a> {
+    pub(crate) gate: Gate<'a>,
+    pub(crate) history: &'a History,
+    pub(crate) record: &'a InstanceRecord,
+    pub(crate) options: Option<&'a RepairOptions>,
+    /// The current time, in nanoseconds since the Unix epoch.
+    pub(crate) now: i64,
+}
+
+/// A safe rewrite, with its row in the table of the gate.
+pub(crate) type Cleared = (Rewrite, Rerun, Clearance);
+
+impl Subject<'_> {
     /// Computes a reset to `step`, or without `step` a rewind.
-    pub(crate) fn of(
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
-        step: Option<&StepRef>,
-        options: Option<&RepairOptions>,
-    ) -> Result<(Rewrite, Clearance), Refusal> {
+    pub(crate) fn reset_or_rewind(self, step: Option<&StepRef>) -> Result<Cleared, Refusal> {
         // The sender of the command may not have noticed the end of the upgrade yet. An older repair would lose the events.
-        let default = (record.kept().count() > 0).then(RepairOptions::default);
-        let options = options.or(default.as_ref());
+        let default = (self.record.kept().count() > 0).then(RepairOptions::default);
+        let subject = Subject { options: self.options.or(default.as_ref()), ..self };
+        let is_to_end = self.options.is_some_and(|it| it.to_end);
         match step {
-            Some(_) if options.is_some_and(|it| it.to_end) => {
-                Rewrite::checked(gate, history, record, Rerun::ResetToEnd, || {
-                    to_end::rewrite(gate, history, record, options)
-                })
-            }
-            Some(step) => Rewrite::checked(gate, history, record, Rerun::Reset, || {
-                reset::reset(history, record, step, options)
-            }),
-            None => Rewrite::checked(gate, history, record, Rerun::Rewind, || {
-                rewind::rewind(history, record, options)
-            }),
+            Some(_) if is_to_end => self.check(Rerun::ResetToEnd, || to_end::rewrite(subject)),
+            Some(step) => self.check(Rerun::Reset, || reset::reset(subject, step)),
+            None => self.check(Rerun::Rewind, || rewind::rewind(subject)),
         }
     }
 
     /// Computes how a member of a family continues, or takes back the failures of children while it runs. `is_planned` gets the
     /// number of a child's record, and says whether that child goes on.
-    pub(crate) fn of_parent(
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
-        options: &RepairOptions,
-        now: i64,
-        is_planned: &dyn Fn(u64) -> bool,
-    ) -> Result<(Rewrite, Clearance), Refusal> {
-        Rewrite::checked(gate, history, record, Rerun::Repair, || match () {
-            () if options.has_repair_turn => {
-                continuation::rewrite(gate, history, record, options, now, is_planned)
-            }
-            () if record.is_terminal() => take_back::after_failure(history, record, options),
-            () => take_back::while_running(history, record, is_planned),
+    pub(crate) fn go_on(self, is_planned: &dyn Fn(u64) -> bool) -> Result<Cleared, Refusal> {
+        self.check(Rerun::Repair, || match self.options {
+            Some(it) if it.has_repair_turn => continuation::rewrite(self, is_planned),
+            _ if self.record.is_terminal() => take_back::after_failure(self),
+            _ => take_back::while_running(self.history, self.record, is_planned),
         })
     }
 
+    /// Whether each entity call without a result will still get one. Otherwise the end may have dropped the result.
+    fn knows_open_calls(self) -> bool {
+        self.options.is_some() && (!self.record.is_terminal() || self.record.kept().keeps_results())
+    }
+
     /// Asks the gate, and adds the rules that all repairs share.
-    fn checked(
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
+    fn check(
+        self,
         rerun: Rerun,
         compute: impl FnOnce() -> Result<Rewrite, Refusal>,
-    ) -> Result<(Rewrite, Clearance), Refusal> {
+    ) -> Result<Cleared, Refusal> {
         use SkipReason::{DueCompensation, RunningHandler, Waived};
+        let Subject { gate, history, record, .. } = self;
         let refusal = |reason| (reason, Vec::new());
         match rerun {
             _ if record.is_cancelling() => return Err(refusal(SkipReason::Cancelling)),
@@ -266,16 +254,32 @@ impl Rewrite {
         {
             rewrite.due_turn = record.due_repair_turn().cloned();
         }
-        Ok((rewrite, clearance))
+        Ok((rewrite, rerun, clearance))
+    }
+}
+
+impl Rewrite {
+    /// Returns the external events from the event `first` on, and the results of the steps that stay.
+    fn arrivals_since(&self, history: &History, first: usize) -> Vec<usize> {
+        let stays = |step: &&Step| step.kind == StepKind::EventReceived || self.keeps(step.first);
+        let events = history.steps.iter().filter(stays).filter_map(Step::arrival);
+        let events = events.filter(|it| *it >= first && !self.removed.contains(it));
+        BTreeSet::from_iter(events).into_iter().collect()
+    }
+
+    /// Removes a timer that the orchestrator does not create again.
+    fn remove_timer(&mut self, history: &History, number: usize) {
+        let timer = &history.steps[number];
+        self.removed.extend([timer.first].into_iter().chain(timer.last));
+        self.unused_ids.push(history.events[timer.first].event_id);
     }
 
     /// Removes what would stop the replay: a termination, a suspension without its end, and the events that an operator has dropped.
     fn remove_hidden_events(&mut self, history: &History) {
         for step in history.steps.iter().filter(|step| step.first < self.end) {
             let has_ended = step.last.is_some_and(|last| last < self.end);
-            if step.kind == StepKind::Termination
-                || (step.kind == StepKind::Suspension && !has_ended)
-            {
+            let is_suspended = step.kind == StepKind::Suspension && !has_ended;
+            if step.kind == StepKind::Termination || is_suspended {
                 self.removed.insert(step.first);
             }
         }
@@ -346,9 +350,4 @@ impl Rewrite {
             _ => {}
         }
     }
-}
-
-/// Whether each entity call without a result will still get one. Otherwise the end may have dropped the result.
-fn knows_open_calls(record: &InstanceRecord, options: Option<&RepairOptions>) -> bool {
-    options.is_some() && (!record.is_terminal() || record.kept().keeps_results())
 }

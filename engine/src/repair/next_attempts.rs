@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{History, Rewrite, StepEffect, StepKind};
+use super::{History, StepEffect, StepKind, Subject};
 use crate::command::{BASELINE_COMMAND_SET, RepairOptions};
 use crate::read;
 use crate::rerun::Gate;
@@ -39,10 +39,10 @@ impl GetNextAttempts {
             let options = RepairOptions { repeats_failed: true, ..Default::default() };
             // A stopped orchestration has these steps too, so that its refusal names the stop.
             let gate = Gate::of_query(view, &self.at, BASELINE_COMMAND_SET);
-            let rewind = Rewrite::of(gate, &history, &record, None, Some(&options));
-            let rewind = rewind.map(|(rewrite, _)| rewrite).unwrap_or_default();
-            let repeated = rewind.effects.into_iter().filter(|(_, it)| *it == StepEffect::Repeats);
-            steps = repeated.map(|(number, _)| number).collect();
+            let (history, record, options) = (&history, &record, Some(&options));
+            let subject = Subject { gate, history, record, options, now: 0 };
+            let rewind = subject.reset_or_rewind(None).map(|(it, ..)| it).unwrap_or_default();
+            steps = Vec::from_iter(rewind.steps_with(StepEffect::Repeats));
         }
         steps.retain(|number| history.steps[*number].kind == StepKind::Activity);
         NextAttemptsAnswer {

@@ -7,10 +7,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use super::{History, Rewrite, StepKind};
-use crate::command::{Feature, RepairOptions};
-use crate::rerun::Gate;
-use crate::state::InstanceRecord;
+use super::{History, Rewrite, StepKind, Subject};
+use crate::command::Feature;
 
 /// How a repair moves the open timers.
 pub(crate) struct TimerShift {
@@ -23,12 +21,7 @@ pub(crate) struct TimerShift {
 impl TimerShift {
     /// With the option, all timers move. A reset to the end moves those that have become due since the termination: a review must
     /// not expire because nobody could answer it.
-    pub(crate) fn of(
-        gate: Gate<'_>,
-        record: &InstanceRecord,
-        options: Option<&RepairOptions>,
-        now: i64,
-    ) -> TimerShift {
+    pub(crate) fn of(Subject { gate, record, options, now, .. }: Subject<'_>) -> TimerShift {
         let ended = record.completed().unwrap_or(now);
         let time = now.saturating_sub(ended).max(0);
         match options {
@@ -64,26 +57,20 @@ pub(super) fn renewed_timers(history: &History, target: usize) -> BTreeMap<usize
 }
 
 /// Returns the timers that fire at once after a repair.
-pub(super) fn overdue_timers(
-    history: &History,
-    rewrite: &Rewrite,
-    shift: TimerShift,
-    now: i64,
-) -> impl Iterator<Item = usize> {
-    let is_overdue = move |number: &usize| {
-        let step = &history.steps[*number];
+pub(super) fn overdue_timers(subject: Subject<'_>, rewrite: &Rewrite) -> Vec<usize> {
+    let (Subject { history, now, .. }, shift) = (subject, TimerShift::of(subject));
+    history.select(|number, step| {
         let Some(due) = history.due(step) else { return false };
-        let has_old_clock = |target| is_created_with_old_clock(history, target, *number);
+        let has_old_clock = |target| is_created_with_old_clock(history, target, number);
         match step.last {
-            _ if rewrite.renewed_timers.contains_key(number) => false,
+            _ if rewrite.renewed_timers.contains_key(&number) => false,
             _ if !rewrite.keeps(step.first) => {
                 due <= now && rewrite.mode.reset_step().is_some_and(has_old_clock)
             }
             Some(fired) => rewrite.inbox.binary_search(&fired).is_ok(),
             None => shift.moved(due) <= now,
         }
-    };
-    (0..history.steps.len()).filter(is_overdue)
+    })
 }
 
 /// Whether the replay after a reset reaches a forgotten step without any new event. An event would bring a new time.

@@ -7,8 +7,7 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::renewal::renewed_timers;
 use super::{
-    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef,
-    knows_open_calls,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, StepRef, Subject,
 };
 use crate::command::RepairOptions;
 use crate::state::{InstanceRecord, Request, SkipReason};
@@ -21,43 +20,31 @@ use crate::state::{InstanceRecord, Request, SkipReason};
 /// | `charge` | completed | runs again |
 /// | event `approved` | received | arrives again, unless the options drop it |
 /// | `ship` | open or failed | is forgotten |
-pub(super) fn reset(
-    history: &History,
-    record: &InstanceRecord,
-    wanted: &StepRef,
-    options: Option<&RepairOptions>,
-) -> Result<Rewrite, Refusal> {
+pub(super) fn reset(subject: Subject<'_>, wanted: &StepRef) -> Result<Rewrite, Refusal> {
+    let Subject { history, record, options, .. } = subject;
     let target = find(history, wanted).ok_or((SkipReason::NoSuchStep, Vec::new()))?;
-    // `Rewrite::of` has refused the phases of a cancel.
+    // `Subject::check` has refused the phases of a cancel.
     if !record.accepts(Request::Reset) {
         return Err((SkipReason::Terminating, Vec::new()));
     }
-    let renews_timers = options.is_some_and(|it| it.renews_timers);
-    let start = Rewrite {
-        mode: Mode::Reset { step: target },
-        end: history.steps[target].first,
-        renewed_timers: if renews_timers {
-            renewed_timers(history, target)
-        } else {
-            BTreeMap::new()
-        },
-        ..Default::default()
-    };
-    forget_from(history, record, target, start, options)
+    let renewed = options.filter(|it| it.renews_timers).map(|_| renewed_timers(history, target));
+    let (mode, end) = (Mode::Reset { step: target }, history.steps[target].first);
+    let start =
+        Rewrite { mode, end, renewed_timers: renewed.unwrap_or_default(), ..Default::default() };
+    forget_from(subject, target, start)
 }
 
 /// Completes `start`, which says where the history ends. `target` is the first step that is forgotten.
 pub(super) fn forget_from(
-    history: &History,
-    record: &InstanceRecord,
+    subject: Subject<'_>,
     target: usize,
     start: Rewrite,
-    options: Option<&RepairOptions>,
 ) -> Result<Rewrite, Refusal> {
+    let Subject { history, record, options, .. } = subject;
     let is_open_call = |step: &Step| step.kind == StepKind::EntityCall && step.last.is_none();
     // A forgotten call and its repetition have the same request id, so their results could not be told apart.
     let keeps_calls =
-        knows_open_calls(record, options) && !history.steps[target..].iter().any(is_open_call);
+        subject.knows_open_calls() && !history.steps[target..].iter().any(is_open_call);
     let mut rewrite = Rewrite { keeps_calls, ..start };
     let dropped =
         options.map_or_else(|| Ok(BTreeSet::new()), |it| dropped_events(history, target, it))?;
@@ -108,7 +95,6 @@ pub(super) fn forget_from(
 
 /// Says what it means for the outside that the history loses a request.
 fn effect_on_request(history: &History, record: &InstanceRecord, step: &Step) -> StepEffect {
-    let has_succeeded = step.last.is_some() && history.failure(step).is_none();
     match step.kind {
         // The end of an orchestration has already released its locks.
         StepKind::Lock if step.unlock.is_none() && !record.is_terminal() => {
@@ -116,7 +102,7 @@ fn effect_on_request(history: &History, record: &InstanceRecord, step: &Step) ->
         }
         // These steps have no result, and had their effect at once.
         StepKind::EventSent | StepKind::Signal => StepEffect::RunsAgain,
-        _ if has_succeeded => StepEffect::RunsAgain,
+        _ if history.has_succeeded(step) => StepEffect::RunsAgain,
         _ => StepEffect::Forgotten,
     }
 }
@@ -127,18 +113,18 @@ fn dropped_events(
     target: usize,
     options: &RepairOptions,
 ) -> Result<BTreeSet<usize>, Refusal> {
-    let steps = || history.steps.iter().enumerate().skip(target);
-    let events = || steps().filter(|(_, step)| step.kind == StepKind::EventReceived);
+    let events = |is_wanted: &dyn Fn(usize, &Step) -> bool| {
+        let is_event = |step: &Step| step.kind == StepKind::EventReceived;
+        history.select(|number, step| number >= target && is_event(step) && is_wanted(number, step))
+    };
     let senders: BTreeSet<_> = options.forgotten_senders.iter().collect();
-    let forgotten = events().filter(|(_, step)| senders.contains(&history.sender(step)));
-    let mut dropped: BTreeSet<_> = forgotten.map(|(number, _)| number).collect();
+    let mut dropped = BTreeSet::from_iter(events(&|_, it| senders.contains(&history.sender(it))));
     for wanted in &options.dropped_events {
-        let matching = events().filter(|(number, step)| match wanted.number {
-            Some(wanted) => wanted as usize == *number,
+        let matching = events(&|number, step| match wanted.number {
+            Some(wanted) => wanted as usize == number,
             // The SDKs ignore the case of event names.
             None => history.name(step).eq_ignore_ascii_case(&wanted.name),
         });
-        let matching: Vec<_> = matching.map(|(number, _)| number).collect();
         if matching.is_empty() {
             return Err((SkipReason::NoSuchEvent, Vec::new()));
         }

@@ -20,26 +20,21 @@ use durahub_proto::wire::history_event::EventType;
 
 use super::failures::{is_nondeterminism, is_step_error, names_failed_step, quotes, quotes_a_step};
 use super::retry_timers::{PendingRetries, closing_timers};
-use super::{
-    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, knows_open_calls,
-};
+use super::{ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, Subject};
 use crate::command::RepairOptions;
-use crate::state::{InstanceRecord, Request, SkipReason};
+use crate::state::{Request, SkipReason};
 
-pub(crate) fn rewind(
-    history: &History,
-    record: &InstanceRecord,
-    options: Option<&RepairOptions>,
-) -> Result<Rewrite, Refusal> {
+pub(crate) fn rewind(subject: Subject<'_>) -> Result<Rewrite, Refusal> {
+    let Subject { history, record, options, .. } = subject;
     let end = history.stored.saturating_sub(1);
     let last_event = history.event(end).filter(|_| record.accepts(Request::Rewind));
     let Some(EventType::ExecutionCompleted(completed)) = last_event else {
         return Err((SkipReason::WrongStatus, Vec::new()));
     };
-    check_allowed(history, end, options)?;
+    check_allowed(subject)?;
 
-    let keeps_calls = knows_open_calls(record, options);
-    let mut rewrite = Rewrite { end, keeps_calls, ..Default::default() };
+    let mut rewrite =
+        Rewrite { end, keeps_calls: subject.knows_open_calls(), ..Default::default() };
     let error = completed.failure_details.clone().unwrap_or_default();
     if is_nondeterminism(&error) {
         forget_last_turn(history, &mut rewrite);
@@ -52,9 +47,8 @@ pub(crate) fn rewind(
             failures.repeat(&mut rewrite);
         } else {
             // The server cannot tell a reworded failure from an unrelated bug.
-            rewrite
-                .effects
-                .extend(failures.unhandled().map(|(_, step)| (*step, StepEffect::StaysFailed)));
+            let staying = failures.unhandled().map(|(_, step)| (*step, StepEffect::StaysFailed));
+            rewrite.effects.extend(staying);
         }
     }
 
@@ -66,7 +60,7 @@ pub(crate) fn rewind(
             rewrite.continue_open(number, step, ChildNeed::NewResult);
         }
     }
-    rewrite.inbox = kept_events(history, &rewrite);
+    rewrite.inbox = rewrite.arrivals_since(history, history.stored);
     if repeats_child
         && steps().all(|(_, step)| rewrite.keeps(step.first))
         && !options.is_some_and(|it| it.defers_children)
@@ -76,16 +70,11 @@ pub(crate) fn rewind(
     Ok(rewrite)
 }
 
-/// Refuses a termination, and locks that the end has released. `end` is the event of the end.
-pub(super) fn check_allowed(
-    history: &History,
-    end: usize,
-    options: Option<&RepairOptions>,
-) -> Result<(), Refusal> {
+/// Refuses a termination, and locks that the end has released.
+pub(super) fn check_allowed(Subject { history, options, .. }: Subject<'_>) -> Result<(), Refusal> {
+    let end = history.stored.saturating_sub(1);
     let termination = history.steps.iter().position(|step| step.kind == StepKind::Termination);
-    if let Some(termination) = termination
-        && options.is_some()
-    {
+    if let Some(termination) = termination.filter(|_| options.is_some()) {
         return Err((SkipReason::Terminated, vec![termination]));
     }
     let is_held = |step: &Step| match step.unlock {
@@ -101,8 +90,7 @@ pub(super) fn check_allowed(
 
 /// Refuses a compensated saga whose error [`is_step_error`] does not know, such as that of a Functions app. Only previews ask this.
 pub(super) fn check_wrapped_cause(
-    history: &History,
-    options: Option<&RepairOptions>,
+    Subject { history, options, .. }: Subject<'_>,
 ) -> Result<(), Refusal> {
     match history.error().filter(|error| names_failed_step(error)) {
         Some(error) => Failures::of(history, options).check_cause(error),
@@ -122,18 +110,18 @@ fn forget_last_turn(history: &History, rewrite: &mut Rewrite) {
     }
 }
 
-/// Returns the kept events that arrive after the rewind: all external events, and the results of the steps that stay.
-fn kept_events(history: &History, rewrite: &Rewrite) -> Vec<usize> {
-    let events = history.steps.iter().filter_map(|step| match step.kind {
-        StepKind::EventReceived => Some(step.first),
-        _ => step.last.filter(|last| rewrite.keeps(step.first) && !rewrite.removed.contains(last)),
-    });
-    let events: BTreeSet<_> = events.filter(|event| *event >= history.stored).collect();
-    events.into_iter().collect()
-}
-
 /// Numbers of steps, each under the index of one of its events.
 pub(super) type StepsByEvent = BTreeMap<usize, usize>;
+
+/// Returns the failed steps that are not retried, by the events of their failures.
+pub(super) fn failed_steps(
+    history: &History,
+    is_retried: impl Fn(usize, &Step) -> bool,
+) -> StepsByEvent {
+    let failed =
+        history.select(|number, step| history.has_failed(step) && !is_retried(number, step));
+    failed.into_iter().filter_map(|it| Some((history.steps[it].last?, it))).collect()
+}
 
 /// The failed steps of a history, and what the orchestrator has done after them.
 struct Failures<'a> {
@@ -152,12 +140,7 @@ impl<'a> Failures<'a> {
     /// The SDKs retry with ordinary timers and calls, which must not count as a reaction to the failure. For example, in `charge`,
     /// timer, `charge`, `refund`, the second `charge` is the failed step, and only `refund` is a new step after it.
     fn of(history: &'a History, options: Option<&RepairOptions>) -> Failures<'a> {
-        let mut failed = StepsByEvent::new();
-        for (number, step) in history.steps.iter().enumerate() {
-            if !step.is_retried && history.failure(step).is_some() {
-                failed.extend(step.last.map(|failure| (failure, number)));
-            }
-        }
+        let mut failed = failed_steps(history, |_, step| step.is_retried);
         let closing_timers = options.map(|_| closing_timers(history, &failed)).unwrap_or_default();
         // A parallel step may have been waiting for its next attempt, so its failure was not final.
         let pending =
@@ -220,10 +203,7 @@ impl<'a> Failures<'a> {
         rewrite.removed.extend(self.last_timers.iter().map(|timer| history.steps[*timer].first));
         for (number, turn) in &self.closing_timers {
             if repeated_turns.contains(turn) {
-                let timer = &history.steps[*number];
-                rewrite.removed.insert(timer.first);
-                rewrite.removed.extend(timer.last);
-                rewrite.unused_ids.push(history.events[timer.first].event_id);
+                rewrite.remove_timer(history, *number);
             }
         }
         rewrite.unused_ids.sort_unstable();

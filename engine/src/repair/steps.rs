@@ -20,6 +20,7 @@ const REFUSED_STARTS: [&str; 3] =
     ["SubOrchestrationAlreadyExists", "SubOrchestrationRunsOnlyOnce", "SubOrchestrationStopped"];
 
 /// A step. `first` and `last` are indices in [`History::events`].
+#[derive(Default)]
 pub(crate) struct Step {
     pub(crate) kind: StepKind,
     pub(crate) first: usize,
@@ -39,6 +40,14 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// The event with which the step has reached the code: an external event itself, or the result of a request.
+    pub(crate) fn arrival(&self) -> Option<usize> {
+        match self.kind {
+            StepKind::EventReceived => Some(self.first),
+            kind => self.last.filter(|_| kind.is_request()),
+        }
+    }
+
     /// Whether this is an activity or an entity call without a result, or a lock that is not released.
     pub(crate) fn is_open_work(&self) -> bool {
         match self.kind {
@@ -88,22 +97,14 @@ impl History {
             *turn += u32::from(begins || index == stored);
             Some(*turn)
         });
-        let steps = pair_events(&events, children);
-        let (instance, turns) = (at.instance.clone(), turns.collect());
-        let mut history = History {
-            instance,
-            encoded,
-            events,
-            turns,
-            stored,
-            steps,
-            retries: Vec::new(),
-            dropped: Vec::new(),
-        };
-        for step in &mut history.steps {
-            let repeated = Some(extension(&history.encoded[step.first]).turn).filter(|it| *it > 0);
-            step.turn = repeated.unwrap_or(history.turns[step.first]);
+        let (turns, mut steps): (Vec<_>, _) = (turns.collect(), pair_events(&events, children));
+        for step in &mut steps {
+            let repeated = Some(extension(&encoded[step.first]).turn).filter(|it| *it > 0);
+            step.turn = repeated.unwrap_or(turns[step.first]);
         }
+        let (instance, retries, dropped) = (at.instance.clone(), Vec::new(), Vec::new());
+        let mut history =
+            History { instance, encoded, events, turns, stored, steps, retries, dropped };
         history.link_retries();
         history
     }
@@ -118,19 +119,27 @@ impl History {
 
     /// Returns the error of a step that has failed. The inner `None` is a failure without details.
     pub(crate) fn failure(&self, step: &Step) -> Option<Option<&wire::TaskFailureDetails>> {
-        match self.event(step.last?)? {
-            EventType::TaskFailed(it) => Some(it.failure_details.as_ref()),
-            EventType::SubOrchestrationInstanceFailed(it) => Some(it.failure_details.as_ref()),
-            EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
-            _ => None,
-        }
+        failure_in(self.event(step.last?)?)
+    }
+
+    pub(crate) fn has_failed(&self, step: &Step) -> bool {
+        self.failure(step).is_some()
+    }
+
+    pub(crate) fn has_succeeded(&self, step: &Step) -> bool {
+        step.last.is_some() && !self.has_failed(step)
+    }
+
+    /// Returns the numbers of the wanted steps.
+    pub(crate) fn select(&self, is_wanted: impl Fn(usize, &Step) -> bool) -> Vec<usize> {
+        (0..self.steps.len()).filter(|number| is_wanted(*number, &self.steps[*number])).collect()
     }
 
     /// Whether a step has had an effect for certain.
     pub(crate) fn has_completed_side_effect(&self) -> bool {
         self.steps.iter().any(|step| match step.kind {
             StepKind::EventSent | StepKind::Signal => true,
-            kind => kind.has_side_effects() && step.last.is_some() && self.failure(step).is_none(),
+            kind => kind.has_side_effects() && self.has_succeeded(step),
         })
     }
 
@@ -242,7 +251,7 @@ impl History {
     }
 
     /// Returns what all attempts of a step have in common. The ids of children can differ between attempts.
-    fn call(&self, step: &Step) -> Option<(StepKind, &str, &str, &str)> {
+    pub(crate) fn call(&self, step: &Step) -> Option<(StepKind, &str, &str, &str)> {
         fn text(text: &Option<Text>) -> &str {
             text.as_ref().map_or("", Text::as_str)
         }
@@ -261,7 +270,7 @@ impl History {
             event_id: self.events[step.first].event_id,
             turn: step.turn,
             result: step.last.map(|last| (self.turns[last], last)),
-            has_failed: self.failure(step).is_some(),
+            has_failed: self.has_failed(step),
             call: self.call(step),
         };
         self.steps.iter().map(outline).collect()
@@ -278,6 +287,16 @@ impl History {
     }
 }
 
+/// See [`History::failure`].
+pub(super) fn failure_in(event: &EventType) -> Option<Option<&wire::TaskFailureDetails>> {
+    match event {
+        EventType::TaskFailed(it) => Some(it.failure_details.as_ref()),
+        EventType::SubOrchestrationInstanceFailed(it) => Some(it.failure_details.as_ref()),
+        EventType::EntityOperationFailed(it) => Some(it.failure_details.as_ref()),
+        _ => None,
+    }
+}
+
 fn extension(event: &[u8]) -> EventExtension {
     EventExtension::decode(event).unwrap_or_default()
 }
@@ -286,33 +305,22 @@ fn extension(event: &[u8]) -> EventExtension {
 fn pair_events(events: &[HistoryEvent], children: Vec<(ActionKey, ChildRecord)>) -> Vec<Step> {
     let mut records: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
     for (item, child) in children {
-        records
-            .entry((child.task_id, child.instance.clone()))
-            .or_default()
-            .push_back((item, child));
+        let key = (child.task_id, child.instance.clone());
+        records.entry(key).or_default().push_back((item, child));
     }
     let (mut steps, mut pairing) = (Vec::<Step>::new(), Pairing::default());
     for (index, HistoryEvent { event_id, event_type, .. }) in events.iter().enumerate() {
         let Some(event) = event_type else { continue };
         match pairing.add(*event_id, event) {
             Some(StepChange::Begins { kind, .. }) => {
-                let child = match event {
-                    EventType::SubOrchestrationInstanceCreated(it) => records
-                        .get_mut(&(*event_id, it.instance_id.clone()))
-                        .and_then(VecDeque::pop_front),
+                let of_child = match event {
+                    EventType::SubOrchestrationInstanceCreated(it) => {
+                        records.get_mut(&(*event_id, it.instance_id.clone()))
+                    }
                     _ => None,
                 };
-                steps.push(Step {
-                    kind,
-                    first: index,
-                    turn: 0,
-                    last: None,
-                    unlock: None,
-                    retries: None,
-                    is_retried: false,
-                    is_retry_timer: false,
-                    child,
-                });
+                let child = of_child.and_then(VecDeque::pop_front);
+                steps.push(Step { kind, first: index, child, ..Default::default() });
             }
             Some(StepChange::Answers(number)) => steps[number].last = Some(index),
             Some(StepChange::Unlocks(number)) => steps[number].unlock = Some(index),

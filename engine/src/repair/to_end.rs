@@ -10,23 +10,18 @@ use std::collections::BTreeSet;
 use durahub_proto::wire::history_event::EventType;
 
 use super::reset::forget_from;
-use super::{ChildNeed, History, Mode, Refusal, Rewrite, StepEffect};
-use crate::command::{Feature, RepairOptions};
-use crate::rerun::Gate;
+use super::{ChildNeed, History, Mode, Refusal, Rewrite, StepEffect, Subject};
+use crate::command::Feature;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
-pub(super) fn rewrite(
-    gate: Gate<'_>,
-    history: &History,
-    record: &InstanceRecord,
-    options: Option<&RepairOptions>,
-) -> Result<Rewrite, Refusal> {
+pub(super) fn rewrite(subject: Subject<'_>) -> Result<Rewrite, Refusal> {
+    let Subject { gate, history, .. } = subject;
     let begins_turn =
         |index: &usize| matches!(history.event(*index), Some(EventType::OrchestratorStarted(_)));
     let end = (0..history.stored).rfind(begins_turn).unwrap_or(0);
     let target = history.steps.partition_point(|step| step.first < end);
     let start = Rewrite { end, mode: Mode::ResetToEnd { step: target }, ..Default::default() };
-    let mut rewrite = forget_from(history, record, target, start, options)?;
+    let mut rewrite = forget_from(subject, target, start)?;
 
     // A failure that only the termination has caused is no result.
     for (number, step) in history.steps[..target].iter().enumerate() {

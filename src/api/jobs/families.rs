@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use durahub_proto::ErrorReason;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::model::RepairPreview;
+use crate::api::status::unless_missing;
 use crate::api::{Api, read_partition};
 use crate::engine::InstanceKey;
 use crate::engine::repair::{FamilyRequest, GetDiagnosis, Preview};
@@ -101,9 +102,7 @@ impl Api {
         if self.is_handler_of_match(id, request).await? {
             return Ok(Preview::default());
         }
-        match Box::pin(self.plan_family(id, request.clone())).await {
-            Err(status) if status.code() == Code::NotFound => Ok(Preview::default()),
-            plan => plan,
-        }
+        let plan = Box::pin(self.plan_family(id, request.clone())).await;
+        Ok(unless_missing(plan)?.unwrap_or_default())
     }
 }

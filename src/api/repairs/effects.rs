@@ -114,31 +114,19 @@ pub(super) fn only_waits(kind: StepKind) -> bool {
 /// Describes the steps of a preview. `root` is the orchestration that needs no mention, or empty.
 pub(crate) fn affected_steps(root: &str, groups: &[StepGroup]) -> Vec<AffectedSteps> {
     let describe = |group: &StepGroup| {
-        let StepGroup { name, number, instance, count, .. } = group.clone();
+        let StepGroup { name, number: step, instance: instance_id, count, .. } = group.clone();
         let (effect, kind) = (StepEffect::of(group.effect()), group.kind().into());
         let words = match group.effect() {
             repair::StepEffect::BeginsNextAttempt => "has failed, and its retry policy goes on",
             _ => effect.words(only_waits(kind))[0],
         };
-        let label = match group.further_instances {
-            0 if instance == root => step_name(group),
-            0 => format!("{} of {instance}", step_name(group)),
-            further => format!(
-                "{name} (in {} instances, such as step {number} of {instance})",
-                further + 1
-            ),
+        let label = match group.further_instances + 1 {
+            1 if instance_id == root => step_name(group),
+            1 => format!("{} of {instance_id}", step_name(group)),
+            all => format!("{name} (in {all} instances, such as step {step} of {instance_id})"),
         };
         let text = format!("{label} {words}.");
-        AffectedSteps {
-            effect,
-            kind,
-            name,
-            count,
-            instance_id: instance,
-            step: number,
-            text,
-            label,
-        }
+        AffectedSteps { effect, kind, name, count, instance_id, step, text, label }
     };
     let mut groups = Vec::from_iter(groups);
     groups.sort_by_key(|it| StepEffect::of(it.effect()));

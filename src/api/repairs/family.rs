@@ -14,7 +14,7 @@ use crate::api::status::from_rejection;
 use crate::engine::command::{RepairFamily, RepairOptions};
 use crate::engine::repair::{Family, FamilyRequest, Preview, Treatment};
 use crate::engine::state::SkipReason;
-use crate::engine::{Command, Rejection};
+use crate::engine::{Command, InstanceKey, Rejection};
 
 impl HubView {
     /// Shows what all passes of a repair would do, if the handlers complete.
@@ -137,20 +137,17 @@ impl Api {
         commands: Vec<RepairFamily>,
         reason: Option<&Text>,
     ) -> Result<Vec<bool>, Status> {
-        let propose =
-            |command| self.propose_repair(RepairFamily { reason: reason.cloned(), ..command });
+        let propose = |command: RepairFamily| async move {
+            let InstanceKey { hub, instance } = command.at.clone();
+            let command =
+                Command::RepairFamily(RepairFamily { reason: reason.cloned(), ..command });
+            match self.change(hub, &instance, command, "instance repaired").await {
+                Err(status) if is_outdated(&status) => Ok(false),
+                result => result.map(|()| true),
+            }
+        };
         let proposals: Vec<_> = commands.into_iter().map(propose).collect();
         stream::iter(proposals).buffered(MEMBERS_AT_ONCE).try_collect().await
-    }
-
-    async fn propose_repair(&self, command: RepairFamily) -> Result<bool, Status> {
-        let (hub, instance) = (command.at.hub, command.at.instance.clone());
-        let change =
-            self.change(hub, &instance, Command::RepairFamily(command), "instance repaired");
-        match change.await {
-            Err(status) if is_outdated(&status) => Ok(false),
-            result => result.map(|()| true),
-        }
     }
 }
 

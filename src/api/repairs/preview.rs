@@ -203,17 +203,10 @@ impl RepairPreview {
         self.steps = steps;
     }
 
-    /// `verb` is a word such as `rewound`, and `to` is the step of a reset.
-    pub(super) fn explain_refusal(
-        &mut self,
-        hub: &str,
-        root: &str,
-        verb: &str,
-        to: Option<&str>,
-        preview: &Preview,
-    ) {
-        self.obstacle = Obstacle::of(root, to, preview);
-        self.refusal = self.obstacle.as_ref().map(|it| it.message(hub, root, verb));
+    /// Also sets `refusal`. `verb` is a word such as `rewound`.
+    pub(super) fn set_obstacle(&mut self, obstacle: Option<Obstacle>, hub: &str, verb: &str) {
+        self.refusal = obstacle.as_ref().map(|it| it.message(hub, verb));
+        self.obstacle = obstacle;
     }
 
     /// Fails if the request is refused.

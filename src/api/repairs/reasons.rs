@@ -287,6 +287,8 @@ pub(crate) struct Obstacle {
     pub(crate) see: See,
     /// The cause of the refusal and the advice, as one sentence.
     pub(crate) text: String,
+    /// The chosen orchestration.
+    root: String,
     /// The number of the first step that is the cause.
     step: u32,
 }
@@ -306,36 +308,30 @@ impl Obstacle {
             wanted,
             refusal: Some(refusal),
         };
-        let row = Reason::of(Problem::Refused(*reason), false);
-        let cause = if *reason == SkipReason::UndoneAncestor { &undone.instance } else { instance };
-        let step = steps.first().map_or(0, |it| it.number);
-        Some(Obstacle {
-            reason: *reason,
-            instance: cause.clone(),
-            see: row.see,
-            text: case.text(&row),
-            step,
-        })
+        let (reason, root) = (*reason, root.to_owned());
+        let row = Reason::of(Problem::Refused(reason), false);
+        let cause = if reason == SkipReason::UndoneAncestor { &undone.instance } else { instance };
+        let (text, step) = (case.text(&row), steps.first().map_or(0, |it| it.number));
+        Some(Obstacle { reason, instance: cause.clone(), see: row.see, text, root, step })
     }
 
     /// The whole error, with a command that shows more. `verb` is a word such as `rewound`.
-    pub(super) fn message(&self, hub: &str, root: &str, verb: &str) -> String {
+    pub(super) fn message(&self, hub: &str, verb: &str) -> String {
+        let Obstacle { root, instance, text, step, .. } = self;
         if self.reason == SkipReason::WrongStatus {
-            return Rejection::NotFailed { instance: self.instance.clone() }.to_string();
+            return Rejection::NotFailed { instance: instance.clone() }.to_string();
         }
-        let message = format!("orchestration instance cannot be {verb}: {root}; {}", self.text);
+        let message = format!("orchestration instance cannot be {verb}: {root}; {text}");
         let (command, id, options) = match self.see {
             See::Nothing => return message,
-            See::Instance => ("get", &*self.instance, String::new()),
-            See::Steps => ("steps", &*self.instance, String::new()),
+            See::Instance => ("get", instance, String::new()),
+            See::Steps => ("steps", instance, String::new()),
             See::StepsOfRoot => ("steps", root, String::new()),
-            See::Reset => ("reset", &*self.instance, format!("--to {} --dry-run ", self.step)),
-            See::ResetToEnd => ("reset", &*self.instance, "--to-end --dry-run ".to_owned()),
+            See::Reset => ("reset", instance, format!("--to {step} --dry-run ")),
+            See::ResetToEnd => ("reset", instance, "--to-end --dry-run ".to_owned()),
             See::RepairOfRoot => ("repair", root, "--start-over --dry-run ".to_owned()),
         };
-        format!(
-            "{message}; see: {}",
-            instance_command(command, id, &format!("{options}--task-hub {hub}"))
-        )
+        let command = instance_command(command, id, &format!("{options}--task-hub {hub}"));
+        format!("{message}; see: {command}")
     }
 }

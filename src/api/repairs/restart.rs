@@ -5,6 +5,7 @@ use tonic::Status;
 
 use crate::api::instances::keyed_requests::with_key;
 use crate::api::model::{HubView, Obstacle, RepairPreview};
+use crate::api::status::{from_rejection, unless_missing};
 use crate::api::{Api, read_partition};
 use crate::engine::command::{Feature, RepairOptions, RequestKey, Restart, Start};
 use crate::engine::functions::SOURCE_TAG;
@@ -25,7 +26,7 @@ impl HubView {
         // The warnings concern a history that goes on, and a restart keeps none.
         let mut shown =
             RepairPreview { warnings: Vec::new(), ..RepairPreview::of(id, &preview, false) };
-        shown.explain_refusal(&self.name, id, "restarted", None, &preview);
+        shown.set_obstacle(Obstacle::of(id, None, &preview), &self.name, "restarted");
         Ok(shown)
     }
 }
@@ -42,24 +43,16 @@ impl Api {
         request: wire::RestartInstanceRequest,
         is_retry: bool,
     ) -> Result<wire::RestartInstanceResponse, Status> {
-        let wire::RestartInstanceRequest {
-            instance_id,
-            restart_with_new_instance_id,
-            undo_anyway,
-            names_source,
-        } = request;
-        let check =
-            self.check_restart(hub, &instance_id, restart_with_new_instance_id, undo_anyway);
+        let (instance_id, is_copy) = (request.instance_id, request.restart_with_new_instance_id);
+        let check = self.check_restart(hub, &instance_id, is_copy, request.undo_anyway);
         self.refuse_restart(hub, &instance_id, &check.await?)?;
-        let (target, command) = if restart_with_new_instance_id {
-            let mut request = self.build_copy_request(hub, &instance_id).await?;
-            if names_source {
-                request.tags.insert(SOURCE_TAG.to_owned(), instance_id.clone());
+        let (target, command) = if is_copy {
+            let mut copy = self.build_copy_request(hub, &instance_id).await?;
+            if request.names_source {
+                copy.tags.insert(SOURCE_TAG.to_owned(), instance_id.clone());
             }
-            (
-                request.instance_id.clone(),
-                Command::Start(Start { hub, request, ..Default::default() }),
-            )
+            let id = copy.instance_id.clone();
+            (id, Command::Start(Start { hub, request: copy, ..Default::default() }))
         } else {
             let instance = instance_id.clone();
             let is_retry = is_retry && self.supports(Feature::RetriedStarts);
@@ -122,11 +115,8 @@ impl Api {
         let is_unfinished = |it: &Obstacle| {
             matches!(it.reason, SkipReason::DueCompensation | SkipReason::UndoneAncestor)
         };
-        let Some(Obstacle { instance, .. }) =
-            Obstacle::of(id, None, &preview).filter(is_unfinished)
-        else {
-            return Ok(());
-        };
+        let obstacle = Obstacle::of(id, None, &preview).filter(is_unfinished);
+        let Some(Obstacle { instance, .. }) = obstacle else { return Ok(()) };
         Err(ErrorReason::InstanceExists.error(format!(
             "orchestration instance already exists: {id}; the compensation of its relative {instance} has not completed, so a new \
              start could repeat a step that is still in effect; finish it with `durahub instance repair`, or waive it, and then start again"
@@ -180,16 +170,14 @@ impl Api {
         if !self.has_obstacles(hub) || is_entity(id) {
             return Ok(Preview::default());
         }
-        match Box::pin(self.check_family(query(hub, id, is_copy), undoes_anyway)).await {
-            Err(status) if status.code() == tonic::Code::NotFound => Ok(Preview::default()),
-            checked => Ok(checked?.preview),
-        }
+        let checked = Box::pin(self.check_family(query(hub, id, is_copy), undoes_anyway)).await;
+        Ok(unless_missing(checked)?.map(|it| it.preview).unwrap_or_default())
     }
 
     /// Fails if the preview has a refusal.
     fn refuse_restart(&self, hub: HubId, id: &str, preview: &Preview) -> Result<(), Status> {
         let Some(obstacle) = Obstacle::of(id, None, preview) else { return Ok(()) };
-        let message = obstacle.message(&self.0.dispatch.hub_name(hub), id, "restarted");
+        let message = obstacle.message(&self.0.dispatch.hub_name(hub), "restarted");
         Err(ErrorReason::RepairRefused.error(message))
     }
 
@@ -227,11 +215,8 @@ impl Api {
                  restart it with its own id, or start a new instance with the same input"
             )));
         }
-        let state = if is_entity(instance) { None } else { answer.state };
-        let Some(state) = state else {
-            return Err(ErrorReason::InstanceNotFound
-                .error(format!("orchestration instance not found: {instance}")));
-        };
+        let not_found = || from_rejection(Rejection::NotFound { instance: instance.to_owned() });
+        let state = answer.state.filter(|_| !is_entity(instance)).ok_or_else(not_found)?;
         Ok(wire::CreateInstanceRequest {
             instance_id: self.new_id(),
             name: state.name,

@@ -5,9 +5,11 @@ use tonic::Status;
 
 use super::checks::CheckedFamily;
 use super::preview::RepairPreview;
+use super::reasons::Obstacle;
 use crate::api::Api;
 use crate::api::actions::ResetOptions;
 use crate::api::model::HubView;
+use crate::api::status::unless_missing;
 use crate::engine::command::{self, Repair, StepResult};
 use crate::engine::repair::{GetRepair, StepRef};
 use crate::engine::state::SkipReason;
@@ -93,17 +95,11 @@ impl Api {
         hub: HubId,
         request: wire::RewindInstanceRequest,
     ) -> Result<Vec<String>, Status> {
-        let wire::RewindInstanceRequest {
-            instance_id,
-            reason,
-            repeat_failed,
-            shift_timers,
-            undo_anyway,
-        } = request;
+        let wire::RewindInstanceRequest { repeat_failed, shift_timers, undo_anyway, .. } = request;
         let options =
             RepairOptions { repeat_failed, shift_timers, undo_anyway, ..Default::default() };
-        self.repair(hub, &instance_id, RepairRequest { options, reason, ..Default::default() })
-            .await
+        let repair = RepairRequest { options, reason: request.reason, ..Default::default() };
+        self.repair(hub, &request.instance_id, repair).await
     }
 
     /// Returns the warnings of the reset's preview.
@@ -162,7 +158,8 @@ impl Api {
         let checked = self.check_family(query(hub, id, step, stored), options.undo_anyway).await?;
         let events = checked.command.revision.history_events;
         let mut preview = RepairPreview::of(id, &checked.preview, options.shift_timers);
-        preview.explain_refusal(&self.0.dispatch.hub_name(hub), id, verb, to, &checked.preview);
+        let obstacle = Obstacle::of(id, to, &checked.preview);
+        preview.set_obstacle(obstacle, &self.0.dispatch.hub_name(hub), verb);
         if preview.refusal.is_none() {
             self.warn_of_relatives(&checked, &mut preview.warnings).await;
         }
@@ -203,10 +200,7 @@ impl Api {
         for instance in instances {
             let check =
                 self.check_family(query(hub, &instance, step.clone(), options.clone()), false);
-            let checked = match Box::pin(check).await {
-                Err(status) if status.code() == tonic::Code::NotFound => continue,
-                checked => checked?,
-            };
+            let Some(checked) = unless_missing(Box::pin(check).await)? else { continue };
             let refusal = checked.preview.refusal.as_ref().map(|it| match it.reason {
                 // A job stores no id, and the advice for these reasons would be wrong for the ancestor.
                 NewSteps | LocksLost | Terminated | Terminating if it.instance != instance => {

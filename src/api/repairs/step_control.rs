@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use clap::ValueEnum;
 use durahub_proto::{ErrorReason, Text, own, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -31,15 +32,20 @@ const QUEUED_EVENT_NOTE: &str =
 const STORED_EVENT_NOTE: &str = "no worker gets the event any more, and its sender is not told; if the code has already used it for a step, \
      the history no longer replays, and only a reset helps";
 
-/// A change of an open step. `resend`, `complete` and `fail` are for activities, `fire` is for timers, and `drop` is for external
-/// events that are still queued, or that hold or have failed their instance.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema, PartialEq, Eq)]
+/// A change of an open activity or timer, or of an external event.
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema, ValueEnum, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum StepAction {
+    /// Send the activity again now. Only the new result counts.
+    #[default]
     Resend,
+    /// Give the activity its result.
     Complete,
+    /// Fail the activity.
     Fail,
+    /// Fire the timer now.
     Fire,
+    /// Delete an external event that is still queued, or one in the history whose wrong data holds or has failed the instance.
     Drop,
 }
 
@@ -74,7 +80,7 @@ impl StepAction {
 }
 
 /// A request to change an open activity or timer, or to drop a queued event.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(example = json!({ "action": "fire", "dryRun": true }))]
 pub(crate) struct StepRequest {
@@ -100,15 +106,26 @@ pub(crate) struct StepRequest {
 impl StepRequest {
     /// A request without a result or an error.
     pub(crate) fn of(action: StepAction) -> StepRequest {
-        StepRequest {
-            action,
-            result: None,
-            error: None,
-            no_retry: false,
-            execution_id: None,
-            revision: None,
-            dry_run: false,
-        }
+        StepRequest { action, ..Default::default() }
+    }
+
+    fn check(&self) -> Result<(), Status> {
+        let misplaced = |field: &Option<String>, action| field.is_some() && self.action != action;
+        Err(Status::invalid_argument(match &self.error {
+            _ if misplaced(&self.result, StepAction::Complete) => {
+                "result: only the action complete has a result"
+            }
+            error if misplaced(error, StepAction::Fail) => {
+                "error: only the action fail has an error"
+            }
+            Some(error) if error.len() > ERROR_BYTES => {
+                "error: has more than 4096 bytes; write less"
+            }
+            _ if misplaced(&self.revision, StepAction::Drop) => {
+                "revision: only the action drop has a revision"
+            }
+            _ => return Ok(()),
+        }))
     }
 
     fn retry_warning(&self) -> Option<String> {
@@ -140,18 +157,14 @@ impl HubView {
     /// Returns the failed activities whose next attempt an operator can control. Each has the number of its timer, unless the
     /// instance has failed.
     pub(crate) async fn next_attempts(&self, run: &Execution) -> Result<NextAttempts, Status> {
-        let has_failure = run.steps().iter().any(|it| it.state == StepState::Failed);
-        if !has_failure {
+        if !run.steps().iter().any(|it| it.state == StepState::Failed) {
             return Ok(NextAttempts::new());
         }
         let query = GetNextAttempts { at: InstanceKey::new(self.id, run.instance_id()) };
         let answer =
             read_partition(self.api.0.partitions.of(self.id, run.instance_id()), query).await?;
-        Ok(answer
-            .steps
-            .iter()
-            .map(|step| (*step as usize, answer.timers.get(step).copied()))
-            .collect())
+        let with_timer = |step: &u32| (*step as usize, answer.timers.get(step).copied());
+        Ok(answer.steps.iter().map(with_timer).collect())
     }
 
     /// Returns the one step that `text` means, among the open steps and those with a next attempt.
@@ -240,32 +253,13 @@ impl HubView {
         step: &str,
         request: &StepRequest,
     ) -> Result<CheckedStep, Status> {
-        let StepRequest { action, ref result, ref error, ref execution_id, ref revision, .. } =
-            *request;
-        let invalid = match (result, error) {
-            (Some(_), _) if action != StepAction::Complete => {
-                "result: only the action complete has a result"
-            }
-            (_, Some(_)) if action != StepAction::Fail => {
-                "error: only the action fail has an error"
-            }
-            (_, Some(error)) if error.len() > ERROR_BYTES => {
-                "error: has more than 4096 bytes; write less"
-            }
-            _ if revision.is_some() && action != StepAction::Drop => {
-                "revision: only the action drop has a revision"
-            }
-            _ => "",
-        };
-        if !invalid.is_empty() {
-            return Err(Status::invalid_argument(invalid));
-        }
+        request.check()?;
+        let StepRequest { action, ref result, ref execution_id, ref revision, .. } = *request;
         let run = self.execution(id).await?;
         self.api.check_payload("result", result.as_deref().map(Text::from).as_ref())?;
         if execution_id.as_ref().is_some_and(|it| *it != run.execution_id) {
-            return Err(
-                ErrorReason::ChangedMeanwhile.error(format!("{id} has begun another execution"))
-            );
+            let text = format!("{id} has begun another execution");
+            return Err(ErrorReason::ChangedMeanwhile.error(text));
         }
         if action == StepAction::Drop {
             let event = self.find_queued_event(&run, step).await?;
@@ -275,13 +269,8 @@ impl HubView {
                     "step {number} of {id} is another event than in the preview, which may be dropped already; list its steps"
                 )));
             }
-            return Ok(CheckedStep {
-                run,
-                number,
-                retry_note: None,
-                unawaited: None,
-                event: Some(event),
-            });
+            let event = Some(event);
+            return Ok(CheckedStep { run, number, retry_note: None, unawaited: None, event });
         }
         let retried = self.next_attempts(&run).await?;
         let step = Self::find_step(&run, &retried, step, action)?;
@@ -316,20 +305,16 @@ impl HubView {
         let mut preview = RepairPreview::default();
         if let Some(event) = event {
             preview.revision = revision_of(event.hash);
-            preview.warnings.push(
-                if event.is_stored { STORED_EVENT_NOTE } else { QUEUED_EVENT_NOTE }.to_owned(),
-            );
+            let note = if event.is_stored { STORED_EVENT_NOTE } else { QUEUED_EVENT_NOTE };
+            preview.warnings.push(note.to_owned());
         } else if run.status == InstanceStatus::Failed && unawaited.is_none() {
             let options = RepairOptions { repeat_failed: true, ..Default::default() };
             preview = self.preview(id, None, &options).await?;
             let mut steps = std::mem::take(&mut preview.steps);
             steps.retain(|it| (it.instance_id.as_str(), it.step, it.count) != (id, number, 1));
             preview.set_steps(steps);
-            preview.warnings.insert(
-                0,
-                "the instance has failed, so the action rewinds it, and its later steps run"
-                    .to_owned(),
-            );
+            let note = "the instance has failed, so the action rewinds it, and its later steps run";
+            preview.warnings.insert(0, note.to_owned());
         } else if let Some(note) = retry_note {
             preview.warnings.push(note);
         } else if request.action != StepAction::Fire {

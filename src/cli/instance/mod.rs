@@ -46,7 +46,7 @@ use crate::input::words::key_and_value;
 
 pub(super) use preview::preview_text;
 pub(super) use read::Reconnect;
-pub(super) use steps::Steps;
+pub(super) use steps::{read_executions, read_steps};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum InstanceCommand {
@@ -383,7 +383,6 @@ async fn execute(
         id,
         is_idempotent,
     };
-    let steps = Steps::new(connection.clone(), output);
     match command {
         InstanceCommand::Start(start) => change::start(connection, server, start).await,
         InstanceCommand::Get { id, no_payloads, watch: Watch { watch: false, .. } } => {
@@ -412,11 +411,16 @@ async fn execute(
         InstanceCommand::Resume(args) => target(args.id).resume(args.options).await,
         InstanceCommand::Restart(args) => target(args.id).restart(args.options).await,
         InstanceCommand::Waive { id } => target(id).waive().await,
-        InstanceCommand::Steps { id, execution } => steps.steps(&id, execution).await,
-        InstanceCommand::Executions { id } => steps.executions(id).await,
+        InstanceCommand::Steps { id, execution } => steps::print_steps(
+            read_steps(&connection, &id, &execution.unwrap_or_default()).await?,
+            output,
+        ),
+        InstanceCommand::Executions { id } => {
+            steps::print_executions(&read_executions(&connection, &id).await?, output)
+        }
         InstanceCommand::Repair(args) => repair::run(connection, server, args).await,
         InstanceCommand::Reset(args) => rewind::reset(connection, output, args).await,
-        InstanceCommand::Step(args) => steps.control_step(args).await,
+        InstanceCommand::Step(args) => steps::control(connection, output, args).await,
         InstanceCommand::Rewind(args) => rewind::rewind(connection, output, args).await,
         InstanceCommand::Purge(purge) => purge::run(connection, server, task_hub, purge).await,
     }

@@ -1,6 +1,5 @@
 //! `durahub instance repair`: shows the plan for a family, and makes passes until no handler has to finish first.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
@@ -76,9 +75,18 @@ pub(super) async fn run(
     }
     options.attempt = Some(preview.attempt.clone());
     let time_limit = if no_wait { Some(Duration::ZERO) } else { wait.timeout };
-    let before = executions_of_awaited(&connection, &preview).await;
+    // A waiting parent starts its children over by itself, so no pass reports them. But each of them gets a new execution id.
+    let mut awaited =
+        preview.groups.iter().filter(|it| it.treatment == Treatment::StartsOverAfterCompensation);
+    let awaited = awaited.next().map_or(&[][..], |it| &it.instance_ids);
+    let before = executions(&connection, awaited).await;
     let (mut result, is_complete) = make_passes(client, request(&options), time_limit).await?;
-    add_start_overs(&mut result, before, executions_of_awaited(&connection, &preview).await);
+    let changes = awaited.iter().zip(before).zip(executions(&connection, awaited).await);
+    let started = changes.filter(|((_, old), new)| old.is_some() && new.is_some() && old != new);
+    let started = started.map(|((id, _), _)| id.clone()).collect();
+    add(&mut result.groups, Treatment::StartsOver, started, 0);
+    result.changes =
+        result.groups.iter().filter(|it| it.treatment.is_change()).map(|it| it.count).sum();
     if server.output == Output::Table {
         result.warnings.retain(|it| !preview.warnings.contains(it));
     }
@@ -116,14 +124,13 @@ async fn make_passes(
         };
         let summary = pass.summary();
         for group in pass.groups.extract_if(.., |it| it.treatment.is_change()) {
-            add(&mut done, group);
+            let unnamed = group.count - group.instance_ids.len() as u32;
+            add(&mut done, group.treatment, group.instance_ids, unnamed);
         }
         if !pass.is_waiting || time_left().is_zero() {
-            let groups = [done, pass.groups].concat();
-            return Ok((
-                RepairPreview { groups, repeats: Vec::new(), steps: Vec::new(), ..pass },
-                is_complete,
-            ));
+            pass.groups.splice(..0, done);
+            (pass.repeats, pass.steps) = Default::default();
+            return Ok((pass, is_complete));
         }
         if summary != shown {
             output::progress(&summary);
@@ -142,60 +149,34 @@ fn as_interruption(status: Status) -> Status {
     }
 }
 
-/// A parent goes on in several passes, but counts once.
-fn add(done: &mut Vec<RepairGroup>, mut group: RepairGroup) {
-    let place = done.partition_point(|it| it.treatment < group.treatment);
-    if done.get(place).is_some_and(|it| it.treatment == group.treatment) {
-        let known = done.remove(place);
-        let repeated =
-            group.instance_ids.extract_if(.., |id| known.instance_ids.contains(id)).count();
-        group.count += known.count - repeated as u32;
-        group.instance_ids.splice(..0, known.instance_ids);
+/// Adds instances to their group, and `unnamed` further ones. A parent goes on in several passes, but counts once.
+fn add(
+    groups: &mut Vec<RepairGroup>,
+    treatment: Treatment,
+    mut ids: Vec<String>,
+    mut unnamed: u32,
+) {
+    let place = groups.partition_point(|it| it.treatment < treatment);
+    if groups.get(place).is_some_and(|it| it.treatment == treatment) {
+        let known = groups.remove(place);
+        unnamed += known.count - known.instance_ids.len() as u32;
+        ids.retain(|id| !known.instance_ids.contains(id));
+        ids.splice(..0, known.instance_ids);
     }
-    group.text = group.treatment.text(group.count).to_owned();
-    done.insert(place, group);
+    if let count @ 1.. = ids.len() as u32 + unnamed {
+        let (text, reason, remedy) = (treatment.text(count).to_owned(), None, None);
+        let group = RepairGroup { treatment, count, text, reason, remedy, instance_ids: ids };
+        groups.insert(place, group);
+    }
 }
 
-/// Returns the execution ids of the children that start over after their compensations, if the plan comes true.
-async fn executions_of_awaited(
-    connection: &Connection,
-    plan: &RepairPreview,
-) -> Vec<(String, String)> {
-    let planned =
-        plan.groups.iter().filter(|it| it.treatment == Treatment::StartsOverAfterCompensation);
+/// Returns the execution ids of the instances in a group.
+async fn executions(connection: &Connection, ids: &[String]) -> Vec<Option<String>> {
     let read = async |id: &String| {
         let instance = get_state(&mut durable_task_client(connection.clone()), id, false).await;
-        Some((id.clone(), instance.ok()?.execution_id?))
+        instance.ok()?.execution_id
     };
-    let reads =
-        stream::iter(planned.flat_map(|it| &it.instance_ids)).map(read).buffered(READS_AT_ONCE);
-    reads.filter_map(std::future::ready).collect().await
-}
-
-/// A waiting parent starts its children over by itself, so no pass reports them. But each of them has a new execution id.
-fn add_start_overs(
-    result: &mut RepairPreview,
-    before: Vec<(String, String)>,
-    after: Vec<(String, String)>,
-) {
-    let before = BTreeMap::from_iter(before);
-    let is_new =
-        |(id, execution): &(String, String)| before.get(id).is_some_and(|it| it != execution);
-    let instance_ids = Vec::from_iter(after.into_iter().filter(is_new).map(|(id, _)| id));
-    if !instance_ids.is_empty() {
-        let (treatment, count) = (Treatment::StartsOver, instance_ids.len() as u32);
-        let group = RepairGroup {
-            treatment,
-            count,
-            instance_ids,
-            reason: None,
-            remedy: None,
-            text: String::new(),
-        };
-        add(&mut result.groups, group);
-    }
-    result.changes =
-        result.groups.iter().filter(|it| it.treatment.is_change()).map(|it| it.count).sum();
+    stream::iter(ids).map(read).buffered(READS_AT_ONCE).collect().await
 }
 
 fn explain_idle(preview: &RepairPreview, is_idempotent: bool) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use super::verdict::{Replay, Verdict, judge_termination};
 use crate::api::model::{StepKind, StepState};
 use crate::cli::connect::{Connection, MAX_MESSAGE, Output, durable_task_client};
 use crate::cli::failure::Failure;
-use crate::cli::instance::{Steps, ending_in, explain};
+use crate::cli::instance::{ending_in, explain, read_executions, read_steps};
 use crate::policy::hold_on::HoldOn;
 use crate::policy::past_inputs::omit_inputs;
 
@@ -105,7 +105,7 @@ impl Checker {
 
     async fn check_previous_generation(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
         let id = &instance.instance_id;
-        let executions = self.steps().read_executions(id).await?.items;
+        let executions = read_executions(&self.connection, id).await?.items;
         let Some(previous) = executions.into_iter().rfind(|it| it.continued_as_new) else {
             return Ok(Verdict::Fits);
         };
@@ -124,7 +124,7 @@ impl Checker {
 
     /// Until the first turn after a repair, the history lacks the steps that the repair repeats.
     async fn awaits_turn_after_repair(&self, id: &str) -> bool {
-        let steps = self.steps().read_steps(id, "").await.unwrap_or_default();
+        let steps = read_steps(&self.connection, id, "").await.unwrap_or_default();
         steps.iter().any(|step| step.kind == StepKind::Rewind && step.state == StepState::Queued)
     }
 
@@ -159,9 +159,5 @@ impl Checker {
             events.extend(chunk.events);
         }
         Ok(events)
-    }
-
-    fn steps(&self) -> Steps {
-        Steps::new(self.connection.clone(), Output::Json)
     }
 }

@@ -107,9 +107,7 @@ fn terminate_or_cancel(
 ) -> Option<Receipt> {
     let TerminateMessage { output, recurse, from, cancel, mut receipt, no_handler } = message;
     // A new start may have taken the id of the sender's child.
-    let is_meant = |record: &InstanceRecord| {
-        from.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
-    };
+    let is_meant = |record: &InstanceRecord| record.fits_parent(from.as_ref());
     let Some(old) = read::head(plan.view, at).filter(is_meant) else { return receipt };
 
     // These changes count even if the orchestration has already accepted its end.

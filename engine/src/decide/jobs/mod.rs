@@ -197,8 +197,12 @@ fn apply_action(
             let to = (action == JobAction::Reset)
                 .then(|| StepRef { number: None, name: step.spec.step.clone() });
             let options = step.spec.options.as_ref();
-            let request =
-                RepairRequest { goal: Goal::of(to.as_ref()), reason, options, completes: None };
+            let request = RepairRequest {
+                goal: Goal::ResetOrRewind(to.as_ref()),
+                reason,
+                options,
+                completes: None,
+            };
             return repair::by_operator(plan, at, record.clone(), request);
         }
         JobAction::Reset | JobAction::Repair => return Err(SkipReason::WrongStatus),

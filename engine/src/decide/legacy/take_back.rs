@@ -3,19 +3,16 @@
 
 use crate::command::RepairOptions;
 use crate::repair::{
-    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, rewind,
+    ChildNeed, History, Mode, Refusal, Rewrite, Step, StepEffect, StepKind, Subject, rewind,
 };
 use crate::state::message::ChildRef;
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
 /// Like a rewind, but the failures of children are taken back even if the parent has ended with an error of its own, such as
 /// "71 of 200 failed". A child that is in no plan gives its failure again.
-pub(crate) fn after_failure(
-    history: &History,
-    record: &InstanceRecord,
-    options: &RepairOptions,
-) -> Result<Rewrite, Refusal> {
-    let plain = rewind(history, record, Some(options))?;
+pub(crate) fn after_failure(subject: Subject<'_>) -> Result<Rewrite, Refusal> {
+    let history = subject.history;
+    let plain = rewind(subject)?;
     if let Some((forgotten, _)) = plain.children.iter().find(|(_, it)| *it == ChildNeed::Ended) {
         return Err((SkipReason::RunningChild, vec![*forgotten]));
     }
@@ -25,8 +22,9 @@ pub(crate) fn after_failure(
         return Ok(plain);
     }
     kept.retain(is_own);
-    let repeats_all = RepairOptions { repeats_failed: true, ..options.clone() };
-    let mut rewrite = rewind(history, record, Some(&repeats_all))?;
+    let repeats_all =
+        RepairOptions { repeats_failed: true, ..subject.options.cloned().unwrap_or_default() };
+    let mut rewrite = rewind(Subject { options: Some(&repeats_all), ..subject })?;
     // These failures arrive again, because the rewind has removed the timers with which a retry policy has answered them.
     for step in kept.iter().map(|number| &history.steps[*number]) {
         rewrite.removed.remove(&step.first);

@@ -28,18 +28,9 @@ pub(crate) fn repair_family(plan: &mut Plan<'_>, command: RepairFamily) -> Comma
 
 /// Handles the message of a parent that has followed its plan.
 pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: RewindMessage) {
-    let RewindMessage {
-        start,
-        previous_link,
-        earlier_link,
-        reason,
-        options,
-        plan: own,
-        failure: known,
-        ..
-    } = message;
+    let RewindMessage { start, reason, options, plan: own, failure: known, .. } = message;
     let (Some(parent), Some(own)) = (start.parent, own) else { return };
-    let mut links = earlier_link.into_iter().chain([previous_link]);
+    let mut links = message.earlier_link.into_iter().chain([message.previous_link]);
     let old = read::head(plan.view, at)
         .filter(|it| links.any(|link| it.is_child(parent.instance(), link)));
     let Some(mut record) = old else {

@@ -21,7 +21,7 @@ use crate::decide::instances::start::start_by_message;
 use crate::decide::legacy::take_back::earlier_attempt;
 use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, time_of};
 use crate::repair::{
-    ChildNeed, ExpectedTurn, History, Mode, RESET_TAG, Rewrite, Step, StepKind, StepRef,
+    ChildNeed, ExpectedTurn, History, Mode, RESET_TAG, Rewrite, Step, StepKind, StepRef, Subject,
     TERMINATED, TimerShift,
 };
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -44,26 +44,17 @@ pub(crate) struct RepairRequest<'a> {
 
 /// Where a repair lets an orchestration continue.
 pub(crate) enum Goal<'a> {
-    /// Before its failure.
-    Rewind,
-    /// Before a step, or with [`RepairOptions::to_end`] before its termination.
-    Reset(&'a StepRef),
+    /// Before a step, or with [`RepairOptions::to_end`] before its termination. Without a step, before its failure.
+    ResetOrRewind(Option<&'a StepRef>),
     /// Before the failures of its last steps. The map has the children that go on, by the numbers of their records.
     Family(BTreeMap<u64, PlannedChild>),
-}
-
-impl<'a> Goal<'a> {
-    /// Commands and jobs have a step for a reset, and none for a rewind.
-    pub(crate) fn of(step: Option<&'a StepRef>) -> Goal<'a> {
-        step.map_or(Goal::Rewind, Goal::Reset)
-    }
 }
 
 pub(crate) fn repair(plan: &mut Plan<'_>, command: Repair) -> CommandResult {
     let Repair { hub, instance, step, reason, revision, options, completes } = command;
     let at = InstanceKey::new(hub, instance);
     let record = plan.existing(&at)?;
-    let (goal, options) = (Goal::of(step.as_ref()), options.as_ref());
+    let (goal, options) = (Goal::ResetOrRewind(step.as_ref()), options.as_ref());
     let request = RepairRequest { goal, reason, options, completes };
     let is_done =
         Revision::of(&record) == revision && by_operator(plan, &at, record, request).is_ok();
@@ -124,12 +115,8 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         plan.remove_late_termination(at, &mut record, options, reason.as_ref());
     }
     let step = continues.then(StepRef::default);
-    let request = RepairRequest {
-        goal: Goal::of(step.as_ref()),
-        reason,
-        options: options.as_ref(),
-        completes: None,
-    };
+    let (goal, options) = (Goal::ResetOrRewind(step.as_ref()), options.as_ref());
+    let request = RepairRequest { goal, reason, options, completes: None };
     if (continues || (is_repeated && record.accepts(Request::Rewind)))
         && apply(plan, at, record.clone(), request).is_ok()
     {
@@ -160,19 +147,16 @@ pub(crate) fn apply(
     request: RepairRequest<'_>,
 ) -> Result<(), SkipReason> {
     let mut past = History::read(plan.view, at, &old);
-    let gate = plan.gate(at);
+    let (gate, options) = (plan.gate(at), request.options);
+    let subject = Subject { gate, history: &past, record: &old, options, now: plan.clock };
     let cleared = match &request.goal {
-        Goal::Rewind => Rewrite::of(gate, &past, &old, None, request.options),
-        Goal::Reset(step) => Rewrite::of(gate, &past, &old, Some(step), request.options),
-        Goal::Family(children) => {
-            let options = request.options.cloned().unwrap_or_default();
-            let is_planned = |number| children.contains_key(&number);
-            Rewrite::of_parent(gate, &past, &old, &options, plan.clock, &is_planned)
-        }
+        Goal::ResetOrRewind(step) => subject.reset_or_rewind(*step),
+        Goal::Family(children) => subject.go_on(&|number| children.contains_key(&number)),
     };
-    let (mut rewrite, clearance) = cleared.map_err(|(reason, _)| reason)?;
+    let (mut rewrite, rerun, clearance) = cleared.map_err(|(reason, _)| reason)?;
 
-    move_timers(&mut past, &TimerShift::of(gate, &old, request.options, plan.stamp.now));
+    let shift = TimerShift::of(Subject { now: plan.stamp.now, ..subject });
+    move_timers(&mut past, &shift);
     let renewed_timers = renew_timers(&mut past, &rewrite, plan.stamp.now);
     if rewrite.mode.ends_between_turns() {
         fire_overdue_timers(plan, &mut past, &mut rewrite);
@@ -188,13 +172,14 @@ pub(crate) fn apply(
     let calls_since = old.steps().calls_since().unwrap_or_else(|| old.generation());
 
     plan.end_generation(at, &mut old, &Ending::Repair);
-    plan.note_run(&mut old, rewrite.mode.rerun());
+    plan.note_run(&mut old, rerun);
     let mut record = old.repaired(plan.next_generation(plan.stamp.now), clearance);
     record.repair_mut().renew_timers(renewed_timers);
     if rewrite.keeps_calls && has_open_call {
         record.steps_mut().calls_kept_since(calls_since);
     }
-    prepare_first_turn(plan, at, &mut record, &past, &rewrite);
+    let source = Source { at, past: &past, rewrite: &rewrite };
+    source.prepare_first_turn(plan, &mut record);
     plan.ask_handled_instance(at, &mut record);
     if let Some(StepResult { step, result }) = request.completes.clone()
         && let Some(attempt) = past.steps.get(step as usize).and_then(|it| next_attempt(&past, it))
@@ -202,12 +187,12 @@ pub(crate) fn apply(
         // The operator has given the result, so the repeated step goes to no worker.
         record.interventions_mut().answer_next_attempt(NextAttempt { result, ..attempt });
     }
-    write_history(plan, at, &mut record, &past, &rewrite);
+    source.write_history(plan, &mut record);
     if let Some(options) = request.options {
         plan.send_take_backs(at, &past, &rewrite.failed_children, options, request.reason.as_ref());
     }
-    continue_steps(plan, at, &mut record, &past, &rewrite, &request);
-    fill_inbox(plan, at, &mut record, &past, &rewrite, request.reason);
+    source.continue_steps(plan, &mut record, &request);
+    source.fill_inbox(plan, &mut record, request.reason);
 
     let (deadline, next_attempts) = kept.unwrap_or_else(|| {
         let start_time = record.scheduled_start().filter(|_| !record.has_run());
@@ -221,99 +206,188 @@ pub(crate) fn apply(
     Ok(())
 }
 
-/// Stores what the first turn of the new generation must decide, or must wait for.
-fn prepare_first_turn(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    past: &History,
-    rewrite: &Rewrite,
-) {
-    let turn = match &rewrite.mode {
-        Mode::Continuation(expected) => Some(plan.repair_turn(past, expected)),
-        _ => rewrite.due_turn.clone().map(|it| RepairTurn { sequence: plan.stamp.sequence, ..it }),
-    };
-    if let Some(turn) = turn {
-        if turn.steps.iter().any(|it| it.failure.is_some()) {
-            record.repair_mut().requests_removed();
-        }
-        record.expect_repair_turn(Box::new(turn));
-    } else if plan.has(Feature::ServerRetries) {
-        record.retries_mut().overtaken_before_repair(overtaken_before_repair(past, rewrite));
-    }
-    if let Mode::ResetToEnd { .. } = rewrite.mode {
-        plan.restore_standstill(at, record, past, rewrite);
-    }
+/// What the new generation of a repair is made from.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    at: &'a InstanceKey,
+    past: &'a History,
+    rewrite: &'a Rewrite,
 }
 
-/// Copies the events that stay into the history of the new generation.
-fn write_history(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    past: &History,
-    rewrite: &Rewrite,
-) {
-    let mut events = Vec::with_capacity(rewrite.end);
-    for index in (0..rewrite.end).filter(|it| rewrite.keeps(*it)) {
-        if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
-            record.history_mut().hide_next(events.len());
+impl Source<'_> {
+    /// Stores what the first turn of the new generation must decide, or must wait for.
+    fn prepare_first_turn(self, plan: &mut Plan<'_>, record: &mut InstanceRecord) {
+        let Source { at, past, rewrite } = self;
+        let sequence = plan.stamp.sequence;
+        let turn = match &rewrite.mode {
+            Mode::Continuation(expected) => Some(plan.repair_turn(past, expected)),
+            _ => rewrite.due_turn.clone().map(|it| RepairTurn { sequence, ..it }),
+        };
+        if let Some(turn) = turn {
+            if turn.steps.iter().any(|it| it.failure.is_some()) {
+                record.repair_mut().requests_removed();
+            }
+            record.expect_repair_turn(Box::new(turn));
+        } else if plan.has(Feature::ServerRetries) {
+            record.retries_mut().overtaken_before_repair(overtaken_before_repair(past, rewrite));
         }
-        plan.count_input(record, past.omitted_input(index));
-        events.push(copy_event(past, index, record));
+        if let Mode::ResetToEnd { .. } = rewrite.mode {
+            plan.restore_standstill(at, record, past, rewrite);
+        }
     }
-    if plan.has(Feature::Backlogs) {
-        let external = events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
-        record.events_mut().count_bytes(external.map(|it| it.len() as u64).sum());
-    }
-    append_all(plan, at, record, events);
-}
 
-/// Gives the new generation the event of the repair, and the events that arrive again.
-fn fill_inbox(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    past: &History,
-    rewrite: &Rewrite,
-    reason: Option<Text>,
-) {
-    let is_start =
-        |index: &usize| matches!(past.event(*index), Some(EventType::ExecutionStarted(_)));
-    if rewrite.mode.ends_between_turns()
-        && let Some(index) = (rewrite.end..past.events.len()).find(is_start)
-    {
-        // The first turn runs again, and each generation begins with `executionStarted`.
-        let started = copy_event(past, index, record);
-        plan.add_to_inbox(at, record, started);
+    /// Copies the events that stay into the history of the new generation.
+    fn write_history(self, plan: &mut Plan<'_>, record: &mut InstanceRecord) {
+        let Source { at, past, rewrite } = self;
+        let mut events = Vec::with_capacity(rewrite.end);
+        for index in (0..rewrite.end).filter(|it| rewrite.keeps(*it)) {
+            if let Some(EventType::ExecutionRewound(_)) = past.event(index) {
+                record.history_mut().hide_next(events.len());
+            }
+            plan.count_input(record, past.omitted_input(index));
+            events.push(copy_event(past, index, record));
+        }
+        if plan.has(Feature::Backlogs) {
+            let external =
+                events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
+            record.events_mut().count_bytes(external.map(|it| it.len() as u64).sum());
+        }
+        append_all(plan, at, record, events);
     }
-    let tag = rewrite.mode.reset_step().map(|step| (RESET_TAG.to_owned(), step.to_string()));
-    let rewound = wire::ExecutionRewoundEvent {
-        reason,
-        parent_execution_id: parent_execution(record).cloned(),
-        instance_id: Some(at.instance.as_str().into()),
-        tags: tag.into_iter().collect(),
-        ..Default::default()
-    };
-    let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
-    if record.is_suspended() {
-        reserve_suspension(plan, record, false);
+
+    /// Gives the new generation the event of the repair, and the events that arrive again.
+    fn fill_inbox(self, plan: &mut Plan<'_>, record: &mut InstanceRecord, reason: Option<Text>) {
+        let Source { at, past, rewrite } = self;
+        let is_start =
+            |index: &usize| matches!(past.event(*index), Some(EventType::ExecutionStarted(_)));
+        if rewrite.mode.ends_between_turns()
+            && let Some(index) = (rewrite.end..past.events.len()).find(is_start)
+        {
+            // The first turn runs again, and each generation begins with `executionStarted`.
+            let started = copy_event(past, index, record);
+            plan.add_to_inbox(at, record, started);
+        }
+        let tag = rewrite.mode.reset_step().map(|step| (RESET_TAG.to_owned(), step.to_string()));
+        let rewound = wire::ExecutionRewoundEvent {
+            reason,
+            parent_execution_id: parent_execution(record).cloned(),
+            instance_id: Some(at.instance.as_str().into()),
+            tags: tag.into_iter().collect(),
+            ..Default::default()
+        };
+        let rewound = history(NO_ID, plan.stamp.now, EventType::ExecutionRewound(rewound));
+        if record.is_suspended() {
+            reserve_suspension(plan, record, false);
+        }
+        if let Mode::RewindOfChildren = rewrite.mode {
+            // The orchestrator would have nothing to do in a turn, so the event goes straight into the history.
+            record.history_mut().hide_next(0);
+            plan.append(at, record, vec![rewound]);
+        } else if record.has_run() {
+            record.repair_mut().begin_rewinding();
+            plan.add_to_inbox(at, record, rewound);
+        }
+        let skips_backlog = rewrite.mode.expected_turn().is_some_and(|it| it.needs_all_events)
+            || rewrite.due_turn.is_some();
+        for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
+            record.steps_mut().begun(u32::from(EventCategory::of(&event) == EventCategory::Answer));
+            match skips_backlog {
+                true => plan.add_before_backlog(at, record, event),
+                false => plan.add_to_inbox(at, record, event),
+            }
+        }
     }
-    if let Mode::RewindOfChildren = rewrite.mode {
-        // The orchestrator would have nothing to do in a turn, so the event goes straight into the history.
-        record.history_mut().hide_next(0);
-        plan.append(at, record, vec![rewound]);
-    } else if record.has_run() {
-        record.repair_mut().begin_rewinding();
-        plan.add_to_inbox(at, record, rewound);
-    }
-    let skips_backlog = rewrite.mode.expected_turn().is_some_and(|it| it.needs_all_events)
-        || rewrite.due_turn.is_some();
-    for event in rewrite.inbox.iter().map(|index| past.encoded[*index].clone()) {
-        record.steps_mut().begun(u32::from(EventCategory::of(&event) == EventCategory::Answer));
-        match skips_backlog {
-            true => plan.add_before_backlog(at, record, event),
-            false => plan.add_to_inbox(at, record, event),
+
+    /// Moves the children and the open timers of the new history to the new generation.
+    fn continue_steps(
+        self,
+        plan: &mut Plan<'_>,
+        record: &mut InstanceRecord,
+        request: &RepairRequest<'_>,
+    ) {
+        let Source { at, past, rewrite } = self;
+        let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
+        let turn = rewrite.mode.expected_turn();
+        let defers_children =
+            turn.is_some() || request.options.is_some_and(|it| it.defers_children);
+        let options = request.options.map(|it| RepairOptions {
+            deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
+            ..it.of_child()
+        });
+        // The open timers get their numbers first, and then the requests of the next turn.
+        let is_open_timer = |it: &&Step| it.kind == StepKind::Timer && it.last.is_none();
+        let timers = past.steps.iter().filter(is_open_timer).filter(|it| rewrite.keeps(it.first));
+        let first_request = record.next_number() + timers.count() as u64;
+        let later_steps = |timer: &Step, turn: &ExpectedTurn| match timer.turn < turn.last_turn {
+            true => first_request,
+            false => first_request + (turn.repeated.len() + turn.harmless.len()) as u64,
+        };
+        for (number, step) in
+            past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first))
+        {
+            match (past.event(step.first), &step.child) {
+                (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
+                    let timer = TimerRecord {
+                        format: FORMAT,
+                        kind: TimerKind::Timer.into(),
+                        due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
+                        timer_id: past.events[step.first].event_id,
+                        fire_at: created.fire_at,
+                        later_steps: turn.map_or(0, |turn| later_steps(step, turn)),
+                        ..Default::default()
+                    };
+                    plan.store_timer(record.next_key(at), timer);
+                    record.steps_mut().begun(1);
+                }
+                (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
+                    let item = ActionKey { generation: record.generation(), ..old.clone() };
+                    let task_id = past.events[step.first].event_id;
+                    // The code may have given up a child from before the last steps.
+                    let may_go_on =
+                        turn.is_none() || needs.get(&number) == Some(&ChildNeed::NewResult);
+                    let planned = match &request.goal {
+                        Goal::Family(all) => Some(all.get(&item.number).filter(|_| may_go_on)),
+                        Goal::ResetOrRewind(_) => None,
+                    };
+                    let link = ChildRef::of(&item);
+                    let failure = planned.and_then(|_| past.failure(step).flatten());
+                    let earlier = planned
+                        .filter(|_| turn.is_none())
+                        .and_then(|_| earlier_attempt(past, step));
+                    let own_plan =
+                        planned.map(|it| it.map(|it| it.plan.clone()).unwrap_or_default());
+                    let message = needs.get(&number).map(|need| RewindMessage {
+                        start: start_child(plan, at, record, task_id, link, created.clone()),
+                        previous_link: child.link(old),
+                        reason: request.reason.clone(),
+                        need: Some(rewrite.need_of(child, *need).into()),
+                        options: options.clone(),
+                        failure: failure.cloned().map(Box::new),
+                        earlier_link: earlier.map(|(_, link)| link),
+                        plan: own_plan.map(Box::new),
+                    });
+                    record.steps_mut().begun(u32::from(message.is_some()));
+                    // A running parent that takes other failures back still waits for this compensation.
+                    let is_unplanned = matches!(planned, Some(None));
+                    let child = ChildRecord {
+                        task_id,
+                        has_result: message.is_none(),
+                        report: if message.is_none() { child.report.clone() } else { None },
+                        previous_link: Some(child.link(old)),
+                        deferred: message.map(Box::new),
+                        held_failure: None,
+                        start_over: child.start_over.clone().filter(|_| is_unplanned),
+                        ..child.clone()
+                    };
+                    if child.deferred.is_some() && defers_children {
+                        record.repair_mut().child_deferred();
+                        plan.push(Event::ChildWritten { item, child });
+                    } else {
+                        plan.continue_child(item, child);
+                    }
+                }
+                _ => {}
+            }
         }
     }
 }
@@ -328,21 +402,17 @@ fn copy_event(past: &History, index: usize, record: &InstanceRecord) -> Bytes {
     let Some(EventType::ExecutionStarted(started)) = &event.event_type else {
         return past.encoded[index].clone();
     };
-    let ids = ExecutionIds {
-        execution: record.execution_id(),
-        parent: parent_execution(record).map(Text::as_str),
-    };
+    let parent = parent_execution(record).map(Text::as_str);
+    let ids = ExecutionIds { execution: record.execution_id(), parent };
     replace_execution_ids(event.event_id, event.timestamp, started.clone(), &ids)
 }
 
 /// Puts the overdue timers into the new inbox, so that the next turn has them. An event that came in time stays before its timer.
 fn fire_overdue_timers(plan: &Plan<'_>, past: &mut History, rewrite: &mut Rewrite) {
     let mut overdue = Vec::new();
-    for (number, step) in past.steps.iter().enumerate() {
-        if step.last.is_none() && rewrite.keeps(step.first) {
-            overdue
-                .extend(past.due(step).filter(|due| *due <= plan.clock).map(|due| (due, number)));
-        }
+    for number in past.select(|_, step| step.last.is_none() && rewrite.keeps(step.first)) {
+        let due = past.due(&past.steps[number]).filter(|due| *due <= plan.clock);
+        overdue.extend(due.map(|due| (due, number)));
     }
     overdue.sort_unstable();
     let mut events = std::mem::take(&mut rewrite.inbox).into_iter().peekable();
@@ -357,11 +427,9 @@ fn fire_overdue_timers(plan: &Plan<'_>, past: &mut History, rewrite: &mut Rewrit
 
 /// Changes the due times of the open timers.
 fn move_timers(past: &mut History, shift: &TimerShift) {
-    for number in 0..past.steps.len() {
-        let step = &past.steps[number];
-        if step.last.is_none() && past.due(step).is_some_and(|due| shift.moved(due) != due) {
-            change_due(past, number, |due| shift.moved(due));
-        }
+    let moves = |timer: &Step| past.due(timer).is_some_and(|due| shift.moved(due) != due);
+    for number in past.select(|_, step| step.last.is_none() && moves(step)) {
+        change_due(past, number, |due| shift.moved(due));
     }
 }
 
@@ -411,112 +479,15 @@ fn renumber(past: &mut History, rewrite: &Rewrite) {
     }
 }
 
-/// Moves the children and the open timers of the new history to the new generation.
-fn continue_steps(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    past: &History,
-    rewrite: &Rewrite,
-    request: &RepairRequest<'_>,
-) {
-    let needs: BTreeMap<_, _> = rewrite.children.iter().copied().collect();
-    let turn = rewrite.mode.expected_turn();
-    let defers_children = turn.is_some() || request.options.is_some_and(|it| it.defers_children);
-    let options = request.options.map(|it| RepairOptions {
-        deferred_at: it.deferred_at.or_else(|| it.defers_children.then_some(plan.stamp.now)),
-        ..it.of_child()
-    });
-    // The open timers get their numbers first, and then the requests of the next turn.
-    let is_open_timer = |it: &&Step| it.kind == StepKind::Timer && it.last.is_none();
-    let timers = past.steps.iter().filter(is_open_timer).filter(|it| rewrite.keeps(it.first));
-    let first_request = record.next_number() + timers.count() as u64;
-    let later_steps = |timer: &Step, turn: &ExpectedTurn| match timer.turn < turn.last_turn {
-        true => first_request,
-        false => first_request + (turn.repeated.len() + turn.harmless.len()) as u64,
-    };
-    for (number, step) in past.steps.iter().enumerate().filter(|(_, it)| rewrite.keeps(it.first)) {
-        match (past.event(step.first), &step.child) {
-            (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
-                let timer = TimerRecord {
-                    format: FORMAT,
-                    kind: TimerKind::Timer.into(),
-                    due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
-                    timer_id: past.events[step.first].event_id,
-                    fire_at: created.fire_at,
-                    later_steps: turn.map_or(0, |turn| later_steps(step, turn)),
-                    ..Default::default()
-                };
-                plan.store_timer(record.next_key(at), timer);
-                record.steps_mut().begun(1);
-            }
-            (Some(EventType::SubOrchestrationInstanceCreated(created)), Some((old, child))) => {
-                let item = ActionKey { generation: record.generation(), ..old.clone() };
-                let task_id = past.events[step.first].event_id;
-                // The code may have given up a child from before the last steps.
-                let may_go_on = turn.is_none() || needs.get(&number) == Some(&ChildNeed::NewResult);
-                let planned = match &request.goal {
-                    Goal::Family(all) => Some(all.get(&item.number).filter(|_| may_go_on)),
-                    Goal::Rewind | Goal::Reset(_) => None,
-                };
-                let message = needs.get(&number).map(|need| RewindMessage {
-                    start: start_child(
-                        plan,
-                        at,
-                        record,
-                        task_id,
-                        ChildRef::of(&item),
-                        created.clone(),
-                    ),
-                    previous_link: child.link(old),
-                    reason: request.reason.clone(),
-                    need: Some(rewrite.need_of(child, *need).into()),
-                    options: options.clone(),
-                    failure: planned
-                        .and_then(|_| past.failure(step).flatten())
-                        .cloned()
-                        .map(Box::new),
-                    earlier_link: planned
-                        .filter(|_| turn.is_none())
-                        .and_then(|_| earlier_attempt(past, step))
-                        .map(|(_, link)| link),
-                    plan: planned
-                        .map(|it| Box::new(it.map(|it| it.plan.clone()).unwrap_or_default())),
-                });
-                record.steps_mut().begun(u32::from(message.is_some()));
-                let child = ChildRecord {
-                    task_id,
-                    has_result: message.is_none(),
-                    report: if message.is_none() { child.report.clone() } else { None },
-                    previous_link: Some(child.link(old)),
-                    deferred: message.map(Box::new),
-                    held_failure: None,
-                    // A running parent that takes other failures back still waits for this compensation.
-                    start_over: child.start_over.clone().filter(|_| matches!(planned, Some(None))),
-                    ..child.clone()
-                };
-                if child.deferred.is_some() && defers_children {
-                    record.repair_mut().child_deferred();
-                    plan.push(Event::ChildWritten { item, child });
-                } else {
-                    plan.continue_child(item, child);
-                }
-            }
-            _ => {}
-        }
-    }
-}
-
 impl Plan<'_> {
     /// Notes which children the next generation of `record` would retry, if it started them again.
     pub(super) fn note_run(&self, record: &mut InstanceRecord, rerun: Rerun) {
         if self.has(Feature::FinalStops) {
-            let is_reset = rerun == Rerun::Reset;
-            record.continue_run_since(if is_reset {
-                self.new_generation()
-            } else {
-                record.first_generation_of_run()
-            });
+            let first = match rerun {
+                Rerun::Reset => self.new_generation(),
+                _ => record.first_generation_of_run(),
+            };
+            record.continue_run_since(first);
         }
     }
 

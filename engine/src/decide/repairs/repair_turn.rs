@@ -13,12 +13,10 @@ use std::collections::BTreeMap;
 
 use durahub_proto::Text;
 use durahub_proto::wire::TaskFailureDetails;
-use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
 use prost::Message as _;
 
-use super::step_control::hash_input;
 use crate::command::{CompleteActivity, Feature};
 use crate::decide::Plan;
 use crate::decide::instances::actions::SortedActions;
@@ -26,7 +24,7 @@ use crate::decide::instances::lost_steps::Reaction;
 use crate::decide::instances::turn::TurnCommit;
 use crate::event::{EarlyEnd, EventExtension, extended, failure, is_fired_timer};
 use crate::read;
-use crate::repair::{ExpectedTurn, History, Step, StepKind};
+use crate::repair::{ExpectedTurn, History, Step, StepKind, request_of};
 use crate::state::{InstanceRecord, RepairTurn, RepeatedStep};
 
 /// The record stores the old failures up to this size in bytes. Beyond its share, a failure keeps only its beginning.
@@ -54,27 +52,22 @@ impl Plan<'_> {
             let known = timers.iter().filter(|_| knows_rivals);
             known.map(|it| past.events[past.steps[*it].first].event_id).collect()
         };
-        let repeated =
-            expected.repeated.iter().map(|it| &past.steps[*it]).map(|step| RepeatedStep {
-                turn: step.turn,
-                failure: Some(old_failure(past, step, room)),
-                attempts: past.attempts(step),
-                name: if knows_rivals {
-                    read::excerpt(past.name(step)).to_owned()
-                } else {
-                    String::new()
-                },
-                ..request_of_step(past, step)
-            });
+        let name = |step| if knows_rivals { read::excerpt(past.name(step)) } else { "" };
+        let repeated = expected.repeated.iter().map(|it| &past.steps[*it]);
+        let repeated = repeated.map(|step| RepeatedStep {
+            turn: step.turn,
+            failure: Some(old_failure(past, step, room)),
+            attempts: past.attempts(step),
+            name: name(step).to_owned(),
+            ..request_of_step(past, step)
+        });
         let harmless = expected.harmless.iter().map(|it| request_of_step(past, &past.steps[*it]));
         RepairTurn {
             steps: repeated.chain(harmless).collect(),
             sequence: self.stamp.sequence,
-            is_after_bug: expected.is_after_bug,
-            needs_reported_end: expected.needs_reported_end,
-            is_overtaken: expected.is_overtaken,
             timeouts: ids(&expected.timeouts),
             backoffs: ids(&expected.backoffs),
+            ..expected.flags
         }
     }
 
@@ -203,32 +196,26 @@ fn find_requests(steps: &[RepeatedStep], sorted: &SortedActions) -> BTreeMap<i32
 }
 
 fn request_of_step(past: &History, step: &Step) -> RepeatedStep {
-    let input = match past.event(step.first) {
-        Some(EventType::TaskScheduled(it)) => it.input.as_ref(),
-        Some(EventType::SubOrchestrationInstanceCreated(it)) => it.input.as_ref(),
-        Some(EventType::EntityOperationCalled(it)) => it.input.as_ref(),
-        _ => None,
-    };
+    let input = past.call(step).map_or("", |(_, _, input, _)| input);
     request(past.events[step.first].event_id, step.kind, past.name(step), input)
 }
 
 fn request_of_action(id: i32, action: &Action) -> Option<RepeatedStep> {
-    let (kind, name, input) = match action {
-        Action::ScheduleTask(it) => (StepKind::Activity, &*it.name, it.input.as_ref()),
-        Action::CreateSubOrchestration(it) => (StepKind::Child, &*it.name, it.input.as_ref()),
+    let input = match action {
+        Action::ScheduleTask(it) => it.input.as_ref(),
+        Action::CreateSubOrchestration(it) => it.input.as_ref(),
         Action::SendEntityMessage(it) => match it.entity_message_type.as_ref()? {
-            Message::EntityOperationCalled(it) => {
-                (StepKind::EntityCall, &*it.operation, it.input.as_ref())
-            }
-            Message::EntityLockRequested(_) => (StepKind::Lock, "Lock", None),
+            Message::EntityOperationCalled(it) => it.input.as_ref(),
+            Message::EntityLockRequested(_) => None,
             _ => return None,
         },
         _ => return None,
     };
-    Some(request(id, kind, name, input))
+    let (kind, name) = request_of(action)?;
+    Some(request(id, kind, name, input.map_or("", Text::as_str)))
 }
 
-fn request(id: i32, kind: StepKind, name: &str, input: Option<&Text>) -> RepeatedStep {
-    let name_hash = read::hash_event(name.as_bytes()) ^ kind as u64;
-    RepeatedStep { id, name_hash, input_hash: hash_input(input), ..Default::default() }
+fn request(id: i32, kind: StepKind, name: &str, input: &str) -> RepeatedStep {
+    let [name_hash, input_hash] = [name, input].map(|it| read::hash_event(it.as_bytes()));
+    RepeatedStep { id, name_hash: name_hash ^ kind as u64, input_hash, ..Default::default() }
 }

@@ -1,4 +1,4 @@
-//! Keeps a repaired handler from compensation an orchestration that has continued without it.
+//! Keeps a repaired handler from compensating an orchestration that has continued without it.
 //!
 //! A bad deploy fails an order, and then its handler before the first step. A job rewinds both. Each rewind is right alone, but
 //! together they would ship and refund. So the handler gets no turn until the order has answered. If the order hears of the
@@ -28,11 +28,8 @@ pub(crate) fn answer_handler(plan: &mut Plan<'_>, at: &InstanceKey, handler: Str
     }
     plan.waive_handler(at, &handler);
     let output = Some("\"its instance has continued, so nothing may be undone\"".into());
-    plan.send(
-        at.hub,
-        handler,
-        MessageBody::Terminate(TerminateMessage { output, ..Default::default() }),
-    );
+    let termination = TerminateMessage { output, ..Default::default() };
+    plan.send(at.hub, handler, MessageBody::Terminate(termination));
 }
 
 pub(crate) fn receive_consent(plan: &mut Plan<'_>, at: &InstanceKey) {

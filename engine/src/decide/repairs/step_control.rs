@@ -27,9 +27,8 @@ pub(crate) fn control_step(plan: &mut Plan<'_>, command: ControlStep) -> Command
     let at = InstanceKey::new(command.hub, command.instance.clone());
     let changed = || Rejection::InstanceChanged { instance: command.instance.clone() };
     if let Some(task) = &command.unawaited {
-        return change_unawaited(plan, task.key(), &command)
-            .map(|()| Reply::Done)
-            .ok_or_else(changed);
+        change_unawaited(plan, task.key(), &command).ok_or_else(changed)?;
+        return Ok(Reply::Done);
     }
     if command.control() == StepControl::Drop
         && plan.has(Feature::DroppedEvents)
@@ -72,9 +71,8 @@ fn change_unawaited(plan: &mut Plan<'_>, item: ActionKey, command: &ControlStep)
     } else if task.is_carried {
         plan.close_carried(&item);
     } else if is_own {
-        let (result, failure) = (command.result.clone(), command.failure.clone());
-        let result = CompleteActivity { result, failure, ..Default::default() };
-        plan.receive_result(&item.at, record, result.event(task.task_id, 0, plan.stamp.now));
+        let result = outcome(command).event(task.task_id, 0, plan.stamp.now);
+        plan.receive_result(&item.at, record, result);
     }
     Some(())
 }
@@ -153,23 +151,21 @@ fn change_activity(
         let task = TaskRecord { scheduled: plan.stamp.now, lost_deliveries: 0, ..task };
         plan.open_attempt(item, task, record);
     } else {
-        let (result, failure) = (command.result.clone(), command.failure.clone());
-        let result = CompleteActivity { result, failure, ..Default::default() };
-        plan.add_to_inbox(at, record, result.event(id, task.failures(), plan.stamp.now));
+        plan.add_to_inbox(at, record, outcome(command).event(id, task.failures(), plan.stamp.now));
     }
     Some(())
+}
+
+fn outcome(ControlStep { result, failure, .. }: &ControlStep) -> CompleteActivity {
+    CompleteActivity { result: result.clone(), failure: failure.clone(), ..Default::default() }
 }
 
 /// Identifies the next attempt of an activity. Returns `None` for another kind of step.
 pub(crate) fn next_attempt(history: &History, step: &Step) -> Option<NextAttempt> {
     let EventType::TaskScheduled(task) = history.event(step.first)? else { return None };
     let (name, input_hash) = (task.name.clone(), hash_input(task.input.as_ref()));
-    Some(NextAttempt {
-        name,
-        input_hash,
-        task_id: history.events[step.first].event_id,
-        ..Default::default()
-    })
+    let task_id = history.events[step.first].event_id;
+    Some(NextAttempt { name, input_hash, task_id, ..Default::default() })
 }
 
 /// Python repeats an unset input as an empty one.
@@ -201,23 +197,15 @@ impl TurnCommit {
         let Some(index) = self.due_attempts.iter().position(is_meant) else { return false };
         let NextAttempt { result, failure, .. } = self.due_attempts.remove(index);
         let control = if failure.is_some() { StepControl::Fail } else { StepControl::Complete };
-        self.results.push(
-            CompleteActivity { result, failure, ..Default::default() }.event(id, 0, self.now),
-        );
+        let result = CompleteActivity { result, failure, ..Default::default() };
+        self.results.push(result.event(id, 0, self.now));
 
-        let stored = read::events(
-            plan.view,
-            &self.at,
-            self.record.generation(),
-            self.record.history().events(),
-        );
+        let (generation, count) = (self.record.generation(), self.record.history().events());
+        let stored = read::events(plan.view, &self.at, generation, count);
         let events = stored.iter().chain(&self.appended).filter_map(event_type);
         let step = events.filter(|event| StepKind::of(event).is_some()).count() as u32 - 1;
-        self.record.interventions_mut().remember(Intervention {
-            step,
-            control: control.into(),
-            time: self.now,
-        });
+        let intervention = Intervention { step, control: control.into(), time: self.now };
+        self.record.interventions_mut().remember(intervention);
         true
     }
 }

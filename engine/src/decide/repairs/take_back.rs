@@ -18,13 +18,14 @@ use crate::state::{InstanceKey, InstanceRecord, Phase};
 pub(crate) fn receive_take_back(plan: &mut Plan<'_>, at: &InstanceKey, message: TakeBackMessage) {
     let need = message.need();
     let TakeBackMessage { from, options, reason, .. } = message;
-    let record = read::head(plan.view, at).filter(|it| it.is_child(&from.instance, from.link));
+    let record = read::head(plan.view, at).filter(|it| it.fits_parent(Some(&from)));
     let Some(mut record) = record else { return };
     if record.has_late_termination_of_ancestor() {
         plan.remove_late_termination(at, &mut record, &options, reason.as_ref());
         plan.write(at, record);
     } else if need == ChildNeed::ContinuationIfSafe && record.phase() == Phase::Terminated {
-        let goal = Goal::Reset(&StepRef::default());
+        let step = StepRef::default();
+        let goal = Goal::ResetOrRewind(Some(&step));
         let request = RepairRequest { goal, reason, options: Some(&options), completes: None };
         // After a refusal, it stays terminated, as the preview has shown.
         let _ = repair::apply(plan, at, record, request);

@@ -1,5 +1,6 @@
 //! Says how far the members of a family are undone, and whether one of them could start over.
 
+use self::CompensationState::{Complete, Due, Running, Unclear, Untouched};
 use super::{ChildState, Family, FamilyRequest, Member, Problem};
 use crate::state::{InstanceRecord, Phase, SkipReason};
 
@@ -31,7 +32,7 @@ impl Family {
         member: &Member,
         record: &InstanceRecord,
     ) -> CompensationState<'_> {
-        let Some(handler) = record.handler() else { return CompensationState::Untouched };
+        let Some(handler) = record.handler() else { return Untouched };
         let is_complete = record.has_completed_compensation();
         let due = member.handler.map(|it| &self.members[it]);
         let has_begun_step = handler.has_begun_step
@@ -40,62 +41,44 @@ impl Family {
         let is_untouched =
             !has_begun_step && record.phase() == Phase::Failed && !record.is_stopped_on_purpose();
         match due {
-            _ if handler.is_running() => CompensationState::Running,
-            _ if handler.is_waived && is_untouched => {
-                CompensationState::Unclear(Problem::WaivedBeforeStep)
-            }
-            _ if handler.is_waived => CompensationState::Unclear(Problem::Waived),
+            _ if handler.is_running() => Running,
+            _ if handler.is_waived && is_untouched => Unclear(Problem::WaivedBeforeStep),
+            _ if handler.is_waived => Unclear(Problem::Waived),
             Some(due) => match self.state_of_handler(due) {
-                CompensationState::Unclear(Problem::HandlerFailedAgain) if is_untouched => {
-                    CompensationState::Unclear(Problem::HandlerFailedBeforeStep)
+                Unclear(Problem::HandlerFailedAgain) if is_untouched => {
+                    Unclear(Problem::HandlerFailedBeforeStep)
                 }
                 state => state,
             },
             // A cancelled orchestration cannot continue, so it counts as undone even if there was nothing to undo.
             None if is_complete && (handler.has_begun_step || record.phase() != Phase::Failed) => {
-                CompensationState::Complete
+                Complete
             }
-            None if handler.has_begun_step => CompensationState::Unclear(Problem::OtherHandler),
-            None => CompensationState::Untouched,
+            None if handler.has_begun_step => Unclear(Problem::OtherHandler),
+            None => Untouched,
         }
     }
 
     pub(super) fn state_of_handler<'a>(&self, handler: &'a Member) -> CompensationState<'a> {
         // A client can have started another orchestration with its id.
         let Some(record) = handler.record().filter(|it| it.is_handler()) else {
-            return CompensationState::Unclear(Problem::HandlerLost);
+            return Unclear(Problem::HandlerLost);
         };
         match record.phase() {
             // Its instance has yet to hear of the waiver.
-            _ if record.is_waived() => CompensationState::Running,
-            Phase::Failed if record.late_stop().is_some() => {
-                CompensationState::Unclear(Problem::HandlerTerminated)
-            }
-            Phase::Failed if self.is_repaired(record) => {
-                CompensationState::Unclear(Problem::HandlerFailedAgain)
-            }
-            Phase::Failed => CompensationState::Due(handler),
-            Phase::Terminated | Phase::Cancelled => {
-                CompensationState::Unclear(Problem::HandlerTerminated)
-            }
-            _ => CompensationState::Running,
+            _ if record.is_waived() => Running,
+            Phase::Failed if record.late_stop().is_some() => Unclear(Problem::HandlerTerminated),
+            Phase::Failed if self.is_repaired(record) => Unclear(Problem::HandlerFailedAgain),
+            Phase::Failed => Due(handler),
+            Phase::Terminated | Phase::Cancelled => Unclear(Problem::HandlerTerminated),
+            _ => Running,
         }
     }
 
-    pub(super) fn has_running_descendant(&self, member: &Member) -> bool {
-        let mut children = member.children.iter().flatten().map(|it| &self.members[*it]);
-        children.any(|child| {
-            child.record().is_some_and(|it| !it.is_terminal()) || self.has_running_descendant(child)
-        })
-    }
-
-    pub(super) fn has_completed_descendant(&self, member: &Member) -> bool {
-        let mut children = member.children.iter().flatten().map(|it| &self.members[*it]);
-        member.found.has_completed_child
-            || children.any(|child| {
-                child.record().is_some_and(|it| it.phase() == Phase::Completed)
-                    || self.has_completed_descendant(child)
-            })
+    /// Returns the examined descendants of a member.
+    pub(super) fn descendants(&self, member: &Member) -> Vec<&Member> {
+        let children = member.children.iter().flatten().map(|it| &self.members[*it]);
+        children.flat_map(|child| [child].into_iter().chain(self.descendants(child))).collect()
     }
 
     /// A new first turn starts all children anew, and so replaces them.
@@ -118,15 +101,14 @@ impl Family {
                 (Phase::Completed, _) => return Err(Problem::CompletedChild),
                 _ if record.is_stopped_on_purpose() => return Err(Problem::UnsafeChild),
                 (Phase::Active, _) => return Err(Problem::Refused(SkipReason::RunningChild)),
-                (_, CompensationState::Unclear(problem)) if problem != Problem::OtherHandler => {
+                (_, Unclear(problem)) if problem != Problem::OtherHandler => {
                     return Err(Problem::UnsafeChild);
                 }
-                (_, CompensationState::Due(_)) if self.is_repaired(record) => {
+                (_, Due(_)) if self.is_repaired(record) => {
                     return Err(Problem::UnsafeChild);
                 }
                 (Phase::Cancelling, _) => return Err(Problem::Refused(SkipReason::RunningChild)),
-                (Phase::Stopping, _)
-                | (_, CompensationState::Running | CompensationState::Due(_)) => {
+                (Phase::Stopping, _) | (_, Running | Due(_)) => {
                     readiness = Readiness::AfterHandlers
                 }
                 _ => {}

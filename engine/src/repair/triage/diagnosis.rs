@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::command::RepairOptions;
-
 use crate::read::{self, ListFilter};
 use crate::repair::check::receivers_of_messages;
 use crate::repair::failures::{is_step_error, names_failed_step, quotes_a_step};
 use crate::repair::last_steps::LastSteps;
 use crate::repair::preview::{group, groups, merge};
 use crate::repair::renewal::overdue_timers;
-use crate::repair::{History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind, TimerShift};
+use crate::repair::{History, Refusal, Rewrite, Step, StepEffect, StepGroup, StepKind, Subject};
 use crate::rerun::{Gate, Rerun};
 use crate::state::message::{ChildRef, ParentRef};
 use crate::state::{
@@ -97,13 +96,6 @@ pub struct Diagnosis {
     pub needs_request: bool,
 }
 
-impl Diagnosis {
-    /// Takes the record out of the answer.
-    pub fn take_record(&mut self) -> Option<InstanceRecord> {
-        self.record.take().map(|it| InstanceRecord::from(*it))
-    }
-}
-
 /// A child, as its parent knows it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct DiagnosedChild {
@@ -154,9 +146,7 @@ pub enum ChildState {
 
 impl GetDiagnosis {
     pub(crate) fn answer(&self, view: &dyn View) -> Diagnosis {
-        let is_meant = |record: &InstanceRecord| {
-            self.parent.as_ref().is_none_or(|it| record.is_child(&it.instance, it.link))
-        };
+        let is_meant = |record: &InstanceRecord| record.fits_parent(self.parent.as_ref());
         let Some(mut record) = read::head(view, &self.at).filter(is_meant) else {
             return Diagnosis::default();
         };
@@ -179,8 +169,9 @@ impl GetDiagnosis {
             let repeats_failed = self.options.repeats_failed || rules.is_compensation(&record);
             let options =
                 RepairOptions { repeats_failed, has_repair_turn: true, ..self.options.clone() };
-            self.examine(gate, &history, &record, &options, &mut found);
-            let receivers = receivers_of_messages(view, &history);
+            let (history, options) = (&history, Some(&options));
+            found.examine(Subject { gate, history, record: &record, options, now: self.now });
+            let receivers = receivers_of_messages(view, history);
             for child in found.children.iter_mut().filter(|it| it.state() == ChildState::Open) {
                 child.has_message =
                     receivers.contains(&InstanceKey::new(self.at.hub, &child.instance));
@@ -193,66 +184,54 @@ impl GetDiagnosis {
         (record.custom_status, record.next_custom_status, record.tags) = Default::default();
         Diagnosis { record: Some(Box::new(record)), ..found }
     }
+}
 
-    fn examine(
-        &self,
-        gate: Gate<'_>,
-        history: &History,
-        record: &InstanceRecord,
-        options: &RepairOptions,
-        found: &mut Diagnosis,
-    ) {
+impl Diagnosis {
+    /// Takes the record out of the answer.
+    pub fn take_record(&mut self) -> Option<InstanceRecord> {
+        self.record.take().map(|it| InstanceRecord::from(*it))
+    }
+
+    fn examine(&mut self, subject: Subject<'_>) {
+        let Subject { history, record, .. } = subject;
         let last = LastSteps::of(history);
-        let rewrite = |is_planned| {
-            Rewrite::of_parent(gate, history, record, options, self.now, &|_| is_planned)
-                .map(|(rewrite, _)| rewrite)
+        let own = subject.go_on(&|_| false).and_then(|(own, ..)| check_use(history, &last, own));
+        let refusal = match &own {
+            Ok(_) => subject.go_on(&|_| true).err(),
+            Err(refusal) => Some(refusal.clone()),
         };
-        let own = rewrite(false).and_then(|own| check_use(history, &last, own));
-        let rewrite = match own {
-            Ok(own) => {
-                if let Err((reason, causes)) = rewrite(true) {
-                    found.refusal_with_children = Some(reason.into());
-                    found.causes = groups(history, causes);
-                }
-                own
-            }
-            Err((reason, causes)) => {
-                found.refusal = Some(reason.into());
-                found.causes = groups(history, causes);
-                Rewrite::default()
-            }
-        };
+        if let Some((reason, causes)) = refusal {
+            let field =
+                if own.is_ok() { &mut self.refusal_with_children } else { &mut self.refusal };
+            (*field, self.causes) = (Some(reason.into()), groups(history, causes));
+        }
+        let rewrite = own.unwrap_or_default();
 
         let retried = rewrite.steps_with(StepEffect::BeginsNextAttempt);
         let is_handled = |it: &usize| !last.steps.contains(it) && !retried.contains(it);
         let handled: Vec<_> = last.failed.values().copied().filter(is_handled).collect();
         let own_handled = handled.iter().copied().filter(|it| history.steps[*it].child.is_none());
-        found.has_handled_failure = !handled.is_empty();
-        found.handled_failures = groups(history, own_handled);
-        found.later_steps = groups(history, later_steps(history, &last, &handled));
-        found.children = children(history, &last.steps, &retried);
-        found.has_completed_child = history.steps.iter().any(|step| {
-            step.kind == StepKind::Child && step.last.is_some() && history.failure(step).is_none()
-        });
+        self.has_handled_failure = !handled.is_empty();
+        self.handled_failures = groups(history, own_handled);
+        self.later_steps = groups(history, later_steps(history, &last, &handled));
+        self.children = children(history, &last.steps, &retried);
+        let is_completed_child =
+            |it: &Step| it.kind == StepKind::Child && history.has_succeeded(it);
+        self.has_completed_child = history.steps.iter().any(is_completed_child);
         if let Some(turn) = rewrite.mode.expected_turn() {
-            found.arrivals = groups(history, turn.arrivals.iter().copied());
+            self.arrivals = groups(history, turn.arrivals.iter().copied());
         }
         if has_had_last_turn(record) {
-            let shift = TimerShift::of(gate, record, Some(options), self.now);
-            found.steps =
-                effects(history, &rewrite, overdue_timers(history, &rewrite, shift, self.now));
-            found.earlier_steps = earlier_steps(history, found.is_compensation_handler);
-            found.events = events_at_start_over(history, record);
+            self.steps = effects(subject, &rewrite);
+            self.earlier_steps = earlier_steps(history, self.is_compensation_handler);
+            self.events = events_at_start_over(history, record);
         }
     }
 }
 
 /// What happens to the own steps and events of an orchestration that continues.
-fn effects(
-    history: &History,
-    rewrite: &Rewrite,
-    overdue: impl Iterator<Item = usize>,
-) -> Vec<StepGroup> {
+fn effects(subject: Subject<'_>, rewrite: &Rewrite) -> Vec<StepGroup> {
+    let history = subject.history;
     let own = rewrite.effects.iter().filter(|(it, _)| history.steps[*it].child.is_none());
     let own = own.map(|&(number, effect)| match effect {
         StepEffect::Repeats if may_have_taken_effect(history, &history.steps[number]) => {
@@ -260,6 +239,7 @@ fn effects(
         }
         _ => (number, effect),
     });
+    let overdue = overdue_timers(subject, rewrite).into_iter();
     let overdue = overdue.filter(|it| history.is_unanswered(&history.steps[*it]));
     let overdue = overdue.map(|number| (number, StepEffect::FiresAtOnce));
     let kept = events(history).filter(|(_, step)| step.first >= history.stored);
@@ -291,12 +271,10 @@ fn check_use(
 
 /// Returns the steps after the first of the `failed` ones, or of those that still lack their result.
 fn later_steps(history: &History, last: &LastSteps<'_>, failed: &[usize]) -> Vec<usize> {
-    let open = history
-        .steps
-        .iter()
-        .filter(|it| it.last.is_none() && (it.child.is_some() || it.is_open_work()));
-    let turns = failed.iter().map(|it| &history.steps[*it]).chain(open).map(|it| it.turn);
-    turns.min().map_or_else(Vec::new, |turn| last.steps_after(turn).collect())
+    let open =
+        history.select(|_, it| it.last.is_none() && (it.child.is_some() || it.is_open_work()));
+    let turns = failed.iter().chain(&open).map(|it| history.steps[*it].turn);
+    turns.min().map_or_else(Vec::new, |turn| last.steps_after(turn))
 }
 
 /// Whether an attempt of a failed step has an unknown outcome.
@@ -308,8 +286,7 @@ fn may_have_taken_effect(history: &History, step: &Step) -> bool {
 /// A step of a handler that has clearly failed has the effect `Repeats`, because it should run again. That of an order may have paid.
 fn earlier_steps(history: &History, is_handler: bool) -> Vec<StepGroup> {
     let effect = |step: &Step| {
-        let has_clearly_failed =
-            history.failure(step).is_some() && !may_have_taken_effect(history, step);
+        let has_clearly_failed = history.has_failed(step) && !may_have_taken_effect(history, step);
         if is_handler && has_clearly_failed { StepEffect::Repeats } else { StepEffect::RunsAgain }
     };
     let steps = history.steps.iter().enumerate();
@@ -327,11 +304,8 @@ fn events_at_start_over(history: &History, record: &InstanceRecord) -> Vec<StepG
 }
 
 fn events(history: &History) -> impl Iterator<Item = (usize, &Step)> {
-    history
-        .steps
-        .iter()
-        .enumerate()
-        .filter(|(_, step)| step.kind == StepKind::EventReceived && !history.is_dropped(step))
+    let steps = history.steps.iter().enumerate();
+    steps.filter(|(_, step)| step.kind == StepKind::EventReceived && !history.is_dropped(step))
 }
 
 /// `retried` are the steps whose retry policy will make a further attempt.
@@ -348,7 +322,7 @@ fn children(
     let describe = |&(number, step, (item, child)): &(usize, &Step, &(ActionKey, ChildRecord))| {
         let state = match step.last {
             None => ChildState::Open,
-            Some(_) if history.failure(step).is_none() => return None,
+            Some(_) if history.has_succeeded(step) => return None,
             Some(_) if last_uses[&child.instance] > number || retried.contains(&number) => {
                 ChildState::Retried
             }

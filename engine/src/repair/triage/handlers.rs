@@ -9,7 +9,7 @@ use super::walk::{Gate, Outcome, Walk};
 use super::{Member, Problem, Treatment};
 use crate::command::{RepairOptions, RepairPlan, RepairWay};
 use crate::repair::{Preview, StepEffect};
-use crate::state::{InstanceRecord, SkipReason};
+use crate::state::{InstanceRecord, Phase, SkipReason};
 
 impl<'a> Walk<'a> {
     /// An operator has chosen the handler itself. Its instance stays as it is.
@@ -31,13 +31,17 @@ impl<'a> Walk<'a> {
 
     /// Returns the treatment of the handler's instance.
     pub(super) fn rerun_handler(&mut self, handler: &'a Member) -> Treatment {
+        let descendants = self.family.descendants(handler);
+        let records = || descendants.iter().filter_map(|it| it.record());
+        let has_completed = records().any(|it| it.phase() == Phase::Completed)
+            || descendants.iter().chain([&handler]).any(|it| it.found.has_completed_child);
         let plan = match self.continue_handler(handler) {
             Some(plan) => plan,
-            None if self.family.has_running_descendant(handler) => {
+            None if records().any(|it| !it.is_terminal()) => {
                 return Treatment::NeedsPerson(Problem::Refused(SkipReason::RunningChild));
             }
             // Its children would make new keys, so a completed refund would run again.
-            None if self.family.has_completed_descendant(handler) => {
+            None if has_completed => {
                 self.visit_children(handler, Gate::Closed(Problem::ParentStays));
                 return Treatment::NeedsPerson(Problem::HandlerHasCompletedChild);
             }
@@ -57,11 +61,8 @@ impl<'a> Walk<'a> {
             }
         };
         let options = self.family.request.options.clone();
-        self.command(
-            handler,
-            plan,
-            RepairOptions { repeats_failed: true, defers_children: false, ..options },
-        );
+        let options = RepairOptions { repeats_failed: true, defers_children: false, ..options };
+        self.command(handler, plan, options);
         Treatment::HandlerRunsAgain
     }
 

@@ -58,12 +58,6 @@ pub struct FamilyRequest {
     pub command_set: u32,
 }
 
-impl FamilyRequest {
-    fn has(&self, feature: Feature) -> bool {
-        self.command_set >= feature.command_set()
-    }
-}
-
 /// Collects the members of a family. The caller passes the answers to [`Family::queries`] to [`Family::add`], in their order,
 /// until there are no more queries.
 pub struct Family {
@@ -127,7 +121,6 @@ impl Family {
             options: options.clone(),
             now,
             filter: filter.clone(),
-
             command_set,
         };
         self.members[self.answered..].iter().map(query).collect()
@@ -144,9 +137,10 @@ impl Family {
             || found.is_match
             || found.is_compensation_handler
             || self.request.line.last() == Some(&id);
-        let record = found.record.take().map(|stored| InstanceRecord::from(*stored));
-        let stays_untouched =
-            index > 0 && record.as_ref().is_some_and(|it| it.phase() == Phase::Completed);
+        let record = found.take_record();
+        let phase = record.as_ref().map(InstanceRecord::phase);
+        let is_running = phase == Some(Phase::Active);
+        let stays_untouched = index > 0 && phase == Some(Phase::Completed);
         let mut children = Vec::new();
         for child in &found.children {
             let may_be_chosen = is_chosen
@@ -156,20 +150,11 @@ impl Family {
                 may_be_chosen && !stays_untouched && child.state() != ChildState::Refused;
             let fits = level < LEVELS_MAX && self.members.len() < MEMBERS_MAX;
             self.is_truncated |= is_wanted && !fits;
-            children.push((is_wanted && fits).then(|| {
-                let parent = Some(ParentRef { instance: id.clone(), link: child.link });
-                let id = child.instance.clone();
-                let has_waiting_parent =
-                    child.is_held && record.as_ref().is_some_and(|it| it.phase() == Phase::Active);
-                self.push(Member {
-                    id,
-                    parent,
-                    level,
-                    is_chosen,
-                    has_waiting_parent,
-                    ..Default::default()
-                })
-            }));
+            let parent = Some(ParentRef { instance: id.clone(), link: child.link });
+            let (id, has_waiting_parent) = (child.instance.clone(), child.is_held && is_running);
+            let member =
+                Member { id, parent, level, is_chosen, has_waiting_parent, ..Default::default() };
+            children.push((is_wanted && fits).then(|| self.push(member)));
         }
         let handler = record.as_ref().and_then(InstanceRecord::due_handler).cloned();
         let handler = handler.map(|id| self.push(Member { id, level, ..Default::default() }));
@@ -187,6 +172,10 @@ impl Family {
     pub fn has_chosen(&self) -> bool {
         let chosen = self.request.line.last();
         self.members.iter().any(|it| Some(&it.id) == chosen && it.record().is_some())
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.request.command_set >= feature.command_set()
     }
 
     /// Decides about all members.

@@ -4,7 +4,7 @@ use crate::repair::StepGroup;
 use crate::state::SkipReason;
 
 /// What happens to one orchestration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberDecision {
     /// Id of the orchestration.
     pub instance: String,
@@ -41,7 +41,7 @@ impl MemberDecision {
 }
 
 /// What a pass does with an orchestration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Treatment {
     /// It continues as in a rewind, or waits for its failed children again.
     Continues,
@@ -50,6 +50,7 @@ pub enum Treatment {
     /// Its compensation is due, so its handler runs again.
     HandlerRunsAgain,
     /// A handler runs, or a message is on its way.
+    #[default]
     Waits,
     /// It was undone, and the operator has not chosen to start over.
     IsUndone,
@@ -90,13 +91,10 @@ pub enum Problem {
     HandlerHasCompletedChild,
     /// The same for another completed step, and the operator has not asked for that.
     HandlerHasCompletedStep,
-
     /// Starting over would repeat a completed descendant.
     CompletedChild,
-
     /// Starting over would repeat a descendant that was terminated, is unknown, or needs a person.
     UnsafeChild,
-
     /// The failure of an ancestor has cancelled it, and no handler has undone it.
     CancelledByFailure,
     /// It was purged or replaced.
@@ -107,7 +105,6 @@ pub enum Problem {
     ParentWentOn,
     /// Its parent has since started a child with the same name and input, but another id.
     MayBeRetried,
-
     /// Its parent has completed.
     ParentCompleted,
     /// Its parent has stopped, and does not go on.

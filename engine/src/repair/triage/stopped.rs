@@ -1,6 +1,7 @@
 //! Decides about a member that has failed, or was cancelled or terminated. [`Facts::row`] is the table.
 
-use super::compensation::{CompensationState, Readiness};
+use super::compensation::CompensationState::{self, Complete, Due, Running, Unclear, Untouched};
+use super::compensation::Readiness;
 use super::walk::{Gate, Outcome, Walk};
 use super::{Family, Member, Problem, Treatment};
 use crate::command::{Feature, RepairWay};
@@ -45,20 +46,12 @@ impl<'a> Facts<'a> {
             member.found.refusal.is_none() && gate == Gate::Open && !is_stopped_on_purpose;
         let compensation = match family.compensation_of(member, record) {
             // After a rewind, a handler cannot know all attempts. If it refuses to begin for that reason, it never completes.
-            CompensationState::Due(_) if record.is_rewound() && could_continue => {
-                CompensationState::Untouched
-            }
+            Due(_) if record.is_rewound() && could_continue => Untouched,
             compensation => compensation,
         };
-        let is_compensated = member.is_chosen
-            && !is_stopped_on_purpose
-            && record.handler().is_some_and(|it| it.undoes)
-            && matches!(
-                compensation,
-                CompensationState::Running
-                    | CompensationState::Due(_)
-                    | CompensationState::Complete
-            );
+        let has_handler = !matches!(compensation, Untouched | Unclear(_));
+        let undoes = has_handler && record.handler().is_some_and(|it| it.undoes);
+        let is_compensated = member.is_chosen && !is_stopped_on_purpose && undoes;
         let is_repaired = family.is_repaired(record);
         let start_over = match gate {
             Gate::Closed(problem) => Err(problem),
@@ -91,30 +84,26 @@ impl<'a> Facts<'a> {
         use Treatment::{IsUndone, NeedsPerson, StartsOver, Stays, Waits};
         match self.compensation {
             // An unfinished compensation comes first, whatever has stopped the instance.
-            CompensationState::Running if self.starts_over => Row::Gets(Waits),
-            CompensationState::Running => Row::AwaitsHandler,
-            CompensationState::Due(_) if self.is_repaired => {
-                Row::Gets(NeedsPerson(Problem::FailedAgain))
-            }
-            CompensationState::Due(_) if self.follows_descendants => Row::Gets(Waits),
-            CompensationState::Due(handler) => Row::RunsHandler(handler),
-            CompensationState::Unclear(problem) if self.is_unfinished => {
-                Row::Gets(NeedsPerson(problem))
-            }
+            Running if self.starts_over => Row::Gets(Waits),
+            Running => Row::AwaitsHandler,
+            Due(_) if self.is_repaired => Row::Gets(NeedsPerson(Problem::FailedAgain)),
+            Due(_) if self.follows_descendants => Row::Gets(Waits),
+            Due(handler) => Row::RunsHandler(handler),
+            Unclear(problem) if self.is_unfinished => Row::Gets(NeedsPerson(problem)),
             // Nobody wants it to go on.
             _ if self.is_unneeded => Row::NotListed,
             _ if self.is_stopped_on_purpose => Row::Gets(Stays),
             // No handler has begun a step.
-            CompensationState::Untouched if self.has_failed => Row::Continues,
-            CompensationState::Untouched => Row::Gets(NeedsPerson(Problem::CancelledByFailure)),
+            Untouched if self.has_failed => Row::Continues,
+            Untouched => Row::Gets(NeedsPerson(Problem::CancelledByFailure)),
             // It was compensated.
-            CompensationState::Complete => Row::Gets(match self.start_over {
+            Complete => Row::Gets(match self.start_over {
                 Err(problem) => NeedsPerson(problem),
                 Ok(_) if !self.starts_over => IsUndone,
                 Ok(Readiness::AfterHandlers) => Waits,
                 Ok(Readiness::Now) => StartsOver,
             }),
-            CompensationState::Unclear(problem) => Row::Gets(NeedsPerson(problem)),
+            Unclear(problem) => Row::Gets(NeedsPerson(problem)),
         }
     }
 }
@@ -132,10 +121,9 @@ impl<'a> Walk<'a> {
             return self.visit_failed(member, record, gate);
         }
         let replaces_children = facts.is_compensated || facts.is_unneeded;
-        self.visit_children(
-            member,
-            if replaces_children { Gate::Unneeded } else { Gate::Closed(Problem::ParentStays) },
-        );
+        let gate =
+            if replaces_children { Gate::Unneeded } else { Gate::Closed(Problem::ParentStays) };
+        self.visit_children(member, gate);
         let treatment = match row {
             _ if !member.is_chosen => return Outcome::Unchanged,
             Row::Continues | Row::NotListed => return Outcome::Unchanged,
@@ -161,15 +149,13 @@ impl<'a> Walk<'a> {
     /// A new first turn replaces the descendants, which get their unseen events too.
     pub(super) fn announce_events(&mut self, member: &Member) {
         self.result.steps.extend(member.found.events.iter().cloned());
-        let loses_all = !self.family.request.has(Feature::LateArrivals);
-        let mut descendants: Vec<_> = member.children.iter().flatten().collect();
-        while let Some(descendant) = descendants.pop().map(|it| &self.family.members[*it]) {
+        let loses_all = !self.family.has(Feature::LateArrivals);
+        for descendant in self.family.descendants(member) {
             let events = descendant.found.events.iter().cloned();
             self.result.steps.extend(events.map(|it| match loses_all {
                 true => StepGroup { effect: StepEffect::Dropped.into(), ..it },
                 false => it,
             }));
-            descendants.extend(descendant.children.iter().flatten());
         }
     }
 }

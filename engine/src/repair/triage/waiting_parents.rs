@@ -22,11 +22,8 @@ impl Walk<'_> {
         let mut planned = Vec::new();
         for (child, member) in parent.found.children.iter().zip(&parent.children) {
             let Some(member) = member.map(|it| &family.members[it]) else { continue };
-            let Some(&index) =
-                decisions.get(&member.id).filter(|_| child.state() == ChildState::Open)
-            else {
-                continue;
-            };
+            let index = decisions.get(&member.id).filter(|_| child.state() == ChildState::Open);
+            let Some(&index) = index else { continue };
             let number = child.number;
             if self.may_start_over(child, member, gate) {
                 if !std::mem::replace(&mut self.result.decisions[index].goes_on_later, true) {
@@ -42,21 +39,14 @@ impl Walk<'_> {
                 self.result.waiting_parents.insert(parent.id.clone());
             }
             // The preview of this repair has not shown a start-over.
-            planned.extend(
-                child
-                    .awaits_start_over
-                    .then(|| PlannedChild { number, plan: RepairPlan::default() }),
-            );
+            let plan = RepairPlan::default();
+            planned.extend(child.awaits_start_over.then_some(PlannedChild { number, plan }));
         }
         if !planned.is_empty() {
-            self.result.announcements.push(RepairFamily {
-                at: InstanceKey::new(family.request.hub, &parent.id),
-                plan: RepairPlan {
-                    children: planned,
-                    ..self.plan(parent, RepairWay::AwaitStartOver)
-                },
-                ..Default::default()
-            });
+            let at = InstanceKey::new(family.request.hub, &parent.id);
+            let plan =
+                RepairPlan { children: planned, ..self.plan(parent, RepairWay::AwaitStartOver) };
+            self.result.announcements.push(RepairFamily { at, plan, ..Default::default() });
         }
     }
 
@@ -65,7 +55,7 @@ impl Walk<'_> {
         let (family, request) = (self.family, &self.family.request);
         let Some(record) = member.record() else { return false };
         let is_wanted = request.starts_over
-            && request.has(Feature::CompensationsFirst)
+            && family.has(Feature::CompensationsFirst)
             && !record.is_stopped_on_purpose();
         let is_awaited = !child.is_earlier
             && matches!(

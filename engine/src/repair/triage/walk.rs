@@ -174,14 +174,11 @@ impl<'a> Walk<'a> {
             && !children.planned.is_empty()
             && record.handler().is_some_and(|it| it.undoes)
         {
-            let treatment = Treatment::NeedsPerson(Problem::ParentStays);
-            let stopped: Vec<_> = self
-                .planned_since(first)
-                .map(|it| {
-                    it.treatment = treatment;
-                    it.instance.clone()
-                })
-                .collect();
+            let mut stopped = Vec::new();
+            for decision in self.planned_since(first) {
+                decision.treatment = Treatment::NeedsPerson(Problem::ParentStays);
+                stopped.push(decision.instance.clone());
+            }
             self.result.steps.extract_if(first_step.., |it| stopped.contains(&it.instance)).count();
             return self.note(member, Treatment::FollowsChildren, false);
         }
@@ -275,10 +272,9 @@ impl<'a> Walk<'a> {
         RepairPlan {
             way: way.into(),
             generation: member.record().map_or(0, |it| it.generation()),
-            children: Vec::new(),
             time: self.family.request.now.max(self.family.request.attempt),
             job: self.family.request.job,
-            is_requested: false,
+            ..Default::default()
         }
     }
 
@@ -306,9 +302,8 @@ impl<'a> Walk<'a> {
 
     /// The decisions from `first` on whose orchestrations go on only if an ancestor does.
     fn planned_since(&mut self, first: usize) -> impl Iterator<Item = &mut MemberDecision> {
-        self.result.decisions[first..]
-            .iter_mut()
-            .filter(|it| it.goes_on_now() && it.command.is_none())
+        let decisions = self.result.decisions[first..].iter_mut();
+        decisions.filter(|it| it.goes_on_now() && it.command.is_none())
     }
 
     /// The last command makes those changes from the decision `first` on that have no command yet.
@@ -343,15 +338,9 @@ impl<'a> Walk<'a> {
     }
 
     fn push(&mut self, instance: &str, treatment: Treatment, goes_on_later: bool) {
-        self.result.decisions.push(MemberDecision {
-            instance: instance.to_owned(),
-            treatment,
-            goes_on_later,
-            command: None,
-            causes: Vec::new(),
-            later_steps: Vec::new(),
-            may_be_reset: false,
-        });
+        let instance = instance.to_owned();
+        let decision = MemberDecision { instance, treatment, goes_on_later, ..Default::default() };
+        self.result.decisions.push(decision);
     }
 }
 

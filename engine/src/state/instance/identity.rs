@@ -109,6 +109,11 @@ impl InstanceRecord {
         self.parent().is_some_and(|own| own.instance() == parent && own.link == link)
     }
 
+    /// Whether a request that names this parent means this orchestration. A request without a parent means any.
+    pub(crate) fn fits_parent(&self, parent: Option<&ParentRef>) -> bool {
+        parent.is_none_or(|it| self.is_child(&it.instance, it.link))
+    }
+
     /// A repair has given the parent a new generation, to which this child now reports.
     pub(crate) fn follow_parent(&mut self, parent: Parent) {
         self.identity.origin.parent = Some(parent);

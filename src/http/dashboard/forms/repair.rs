@@ -34,13 +34,8 @@ pub(super) async fn form(
         Action::Reset if to.is_none() && !chosen.to_end => {
             let run = hub.execution(id).await?;
             let names = BTreeSet::from_iter(run.steps().iter().map(|step| step.name.clone()));
-            return Ok(ask_for_step(
-                page,
-                title,
-                values,
-                "Step: a number or a name",
-                &Vec::from_iter(names),
-            ));
+            let label = "Step: a number or a name";
+            return Ok(ask_for_step(page, title, values, label, &Vec::from_iter(names)));
         }
         Action::Repair => Box::pin(hub.plan_repair(id, &family_options_in(values))).await?,
         Action::Restart => Box::pin(hub.preview_restart(id, chosen.undo_anyway)).await?,
@@ -92,16 +87,13 @@ pub(super) async fn form(
 
 /// Reads the options of a rewind or a reset from its form.
 pub(super) fn options_in(values: &Parameters) -> RepairOptions {
+    let events = values.all("drop-event").filter(|it| !it.is_empty());
     RepairOptions {
         repeat_failed: values.has("repeat-failed"),
         shift_timers: values.has("shift-timers"),
         undo_anyway: values.has("undo-anyway"),
         to_end: values.has("to-end"),
-        drop_events: values
-            .all("drop-event")
-            .filter(|it| !it.is_empty())
-            .map(str::to_owned)
-            .collect(),
+        drop_events: events.map(str::to_owned).collect(),
     }
 }
 

@@ -26,12 +26,9 @@ pub(super) async fn form(
         return drop_form(hub, &run, event).await;
     }
     let next_attempt = hub.next_attempts(&run).await?.remove(&number);
-    let step = run
-        .steps()
-        .get(number)
-        .filter(|step| step.state == StepState::Open || next_attempt.is_some());
-    let step =
-        step.ok_or_else(|| Status::not_found(format!("the instance has no open step {number}")))?;
+    let can_change = |step: &&Step| step.state == StepState::Open || next_attempt.is_some();
+    let missing = || Status::not_found(format!("the instance has no open step {number}"));
+    let step = run.steps().get(number).filter(can_change).ok_or_else(missing)?;
     let is_timer = step.kind == StepKind::Timer;
     if is_timer {
         values.set("do", StepAction::Fire.name());
@@ -79,12 +76,8 @@ pub(super) async fn form(
     };
     let verb = if is_timer { "Fire" } else { "Change" };
     let title = format!("{verb} {}, step {number} of {}", name(&step.name), name(id));
-    Ok(Form {
-        title,
-        body,
-        submit: preview.refusal.is_none().then(|| verb.to_owned()),
-        is_destructive: false,
-    })
+    let submit = preview.refusal.is_none().then(|| verb.to_owned());
+    Ok(Form { title, body, submit, is_destructive: false })
 }
 
 async fn drop_form(hub: &HubView, run: &Execution, event: &Step) -> Result<Form, Status> {
@@ -97,10 +90,6 @@ async fn drop_form(hub: &HubView, run: &Execution, event: &Step) -> Result<Form,
         p { "The orchestrator does not get this event. A held instance tries its turn again at once." }
         (warnings(&preview.warnings))
     };
-    Ok(Form {
-        title: format!("Drop {}, step {} of {}", name(&event.name), event.number, name(id)),
-        body,
-        submit: Some("Drop".to_owned()),
-        is_destructive: true,
-    })
+    let title = format!("Drop {}, step {} of {}", name(&event.name), event.number, name(id));
+    Ok(Form { title, body, submit: Some("Drop".to_owned()), is_destructive: true })
 }
