@@ -156,8 +156,8 @@ def start_waiting(count: int, request: Callable[[int], dict], connections: int =
 
 
 def create_tenants(generator: str, count: int) -> None:
-    for limit in ("--orchestration BenchEvents --per-tag tenant --concurrent 0", "--activity BenchStep --concurrent 5"):
-        command = [generator, "hub", "limit", "default", "--endpoint", f"http://{address(1, 80)}", *limit.split()]
+    for words in ("limit --orchestration BenchEvents --per-tag tenant --pause", "rule --activity BenchStep --concurrent 5"):
+        command = [generator, "hub", *words.split(), "default", "--endpoint", f"http://{address(1, 80)}"]
         subprocess.run(command, check=True, capture_output=True)
     start_waiting(count, lambda number: {"name": "BenchEvents", "tags": {"tenant": str(number)}})
     # An orchestration meets its limit only when a worker is connected.

@@ -43,7 +43,7 @@ async fn measure(server: &TestServer, phase: &str) {
 
 async fn measure_outage() {
     let server = TestServer::start().await;
-    durahub(&server, "hub limit default --activity pay --retry-for forever").await;
+    durahub(&server, "hub rule default --activity pay --retry-for forever").await;
     let client = server.client();
     let worker = Program::new()
         .orchestrator("Payout", |_| {

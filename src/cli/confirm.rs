@@ -30,22 +30,16 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Asks before a deletion, unless the server has counted nothing. A failed count must not prevent a purge. `what` is a
-/// plural, such as `instances`.
+/// Asks before instances are deleted, unless the server has counted none. A failed count must not prevent a purge.
 pub(super) fn ask_to_delete(
     count: anyhow::Result<Count>,
-    what: &str,
     task_hub: &str,
     change: &str,
 ) -> anyhow::Result<()> {
     let amount = match count.map(|it| (it.count, it.next.is_none())) {
         Ok((0, true)) => return Ok(()),
-        Ok((count, is_exact)) if what == "instances" => {
-            super::output::instances_count(count, is_exact)
-        }
-        Ok((count, true)) => format!("{count} of the {what}"),
-        Ok((count, false)) => format!("at least {count} of the {what}"),
-        Err(_) => format!("an unknown number of {what}"),
+        Ok((count, is_exact)) => super::output::instances_count(count, is_exact),
+        Err(_) => "an unknown number of instances".to_owned(),
     };
     ask(&format!("The {change} deletes {amount} of task hub {task_hub}. Continue?"), change)
 }

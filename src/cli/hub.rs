@@ -11,12 +11,12 @@ use serde_json::{Value, json};
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
-use super::{confirm, freeze, handler, hub_file, hub_health, limit, output, resend, rule};
+use super::{confirm, freeze, hub_file, hub_health, limit, output, resend, rule};
 use crate::api::hubs::hub_file::json_schema;
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
-use crate::policy::{idle_entities, retention};
+use crate::policy::retention;
 
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
@@ -113,10 +113,10 @@ enum HubCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Show how long a task hub keeps ended instances and idle entities, or change these times.
+    /// Show how long a task hub keeps ended instances, or change these times.
     ///
     /// The time begins when an instance ends. An instance is not deleted while one of its child orchestrations runs.
-    /// An entity is deleted only if its name has a time: --entity chat --idle 30d.
+    /// An entity is deleted only if its name has a rule: hub rule --entity chat --idle 30d.
     Retention {
         /// Name of the task hub.
         name: Option<String>,
@@ -129,14 +129,7 @@ enum HubCommand {
         /// Time to keep terminated instances. The values are the same as for --completed.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
         terminated: Option<own::KeepFor>,
-        /// Name of the entities for --idle. * stands for any text, and the most specific name counts.
-        #[arg(long, value_name = "NAME", requires = "idle", value_parser = idle_entities::setting_for)]
-        entity: Option<String>,
-        /// Time from the last operation of such an entity to its deletion. Reads do not count. off: never. default: remove
-        /// this name.
-        #[arg(long, value_name = "TIME", requires = "entity", value_parser = check_retention)]
-        idle: Option<String>,
-        /// At a terminal, do not ask before a shorter time deletes instances or entities.
+        /// At a terminal, do not ask before a shorter time deletes instances.
         #[arg(long)]
         yes: bool,
     },
@@ -152,18 +145,11 @@ enum HubCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Pause or resume the work with a name, show how much of it waits, or change its limit.
+    /// Pause or resume the work with a name, or show how much work waits for each limit.
     ///
     /// A limit says how many activities, orchestrations or entities with a name may run at the same time, and how many
-    /// may start per second, in the whole cluster. Other work continues. If several limits apply, the work waits for all
-    /// of them. A new limit counts only work that starts afterwards. Flags that you omit keep their values.
-    /// `hub rule` has the same options.
+    /// may start per second, in the whole cluster. `hub rule` sets these numbers. You can pause any name, even without a limit.
     Limit(limit::LimitArgs),
-    /// Show the handlers of a task hub, or change them. `hub rule` can do this too.
-    ///
-    /// A handler is an orchestration that starts once when an instance is cancelled, fails or is terminated. Its input
-    /// lists the steps of that instance, so that it can undo them. A change also applies to running instances.
-    Handler(handler::HandlerArgs),
 }
 
 /// One flag for each setting of a task hub.
@@ -246,7 +232,6 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
         }
         HubCommand::Rule(rule) => rule::run(&args.server, flag, rule).await,
         HubCommand::Limit(limit) => limit::run(&args.server, flag, limit).await,
-        HubCommand::Handler(handler) => handler::run(&args.server, flag, handler).await,
         HubCommand::Freeze { name } => {
             let name = flag.select(&args.server, name)?;
             find(&args.server, &name).await?;
@@ -299,34 +284,23 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
                 }
             }
         }
-        HubCommand::Retention { name, completed, failed, terminated, entity, idle, yes } => {
+        HubCommand::Retention { name, completed, failed, terminated, yes } => {
             let name = flag.select(&args.server, name)?;
             let mut hub = find(&args.server, &name).await?;
-            let mut values =
+            let values =
                 retention_values([completed, failed, terminated].map(|it| Some(it?.milliseconds)));
-            values.extend(entity.clone().zip(idle));
             if !values.is_empty() {
                 if !yes {
-                    confirm_settings(&args.server, &name, values.clone()).await?;
+                    confirm_settings(&args.server, &name, values).await?;
                 }
                 let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
-                hub = if entity.is_some() {
-                    rpc.set_settings(own::SetSettingsRequest { values })
-                        .await
-                        .map_err(Failure::from)?
-                        .into_inner()
-                } else {
-                    let request = own::SetRetentionRequest { completed, failed, terminated };
-                    let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
-                    answer.into_inner().task_hub.unwrap_or_default()
-                };
+                let request = own::SetRetentionRequest { completed, failed, terminated };
+                let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
+                hub = answer.into_inner().task_hub.unwrap_or_default();
                 hub.warnings.iter().for_each(|warning| output::note(warning));
             }
             match args.server.output {
-                Output::Table => {
-                    print_hubs(Output::Table, std::slice::from_ref(&hub))?;
-                    print_entity_times(&hub)
-                }
+                Output::Table => print_hubs(Output::Table, &[hub]),
                 Output::Json => output::print_json(&hub_json(&hub)),
             }
         }
@@ -364,17 +338,11 @@ async fn confirm_settings(
         return Ok(());
     }
     let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
-    let entity_rules = values.keys().filter(|it| it.starts_with(idle_entities::PREFIX)).count();
-    let what = match entity_rules {
-        0 => "instances",
-        rules if rules == values.len() => "entities",
-        _ => "entities and instances",
-    };
     match rpc.preview_settings(own::SetSettingsRequest { values }).await {
         Err(status) if status.code() == tonic::Code::InvalidArgument => {
             Err(Failure::from(status).into())
         }
-        count => confirm::ask_to_delete(super::json::parse(count), what, name, "new retention"),
+        count => confirm::ask_to_delete(super::json::parse(count), name, "new retention"),
     }
 }
 
@@ -395,26 +363,6 @@ fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
 fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
     duration::warning(text).inspect(|warning| output::note(warning));
     retention::parse_retention(text).map(|milliseconds| own::KeepFor { milliseconds })
-}
-
-fn check_retention(text: &str) -> Result<String, &'static str> {
-    parse_retention(text).map(|_| text.to_owned())
-}
-
-/// Prints nothing if no entities of the task hub have a time.
-fn print_entity_times(hub: &own::TaskHub) -> anyhow::Result<()> {
-    let row = |it: &own::HubSetting| {
-        let name = it.name.strip_prefix(idle_entities::PREFIX)?;
-        Some([
-            output::escape_controls(name),
-            if it.value == "off" { "forever" } else { &it.value }.to_owned(),
-        ])
-    };
-    let rows: Vec<_> = hub.settings.iter().filter_map(row).collect();
-    if rows.is_empty() {
-        return Ok(());
-    }
-    output::print(&format!("\n{}", output::list(["ENTITY", "KEEP IDLE"], &rows, Clone::clone)))
 }
 
 pub(super) async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {

@@ -28,7 +28,6 @@ mod demo;
 mod entity;
 mod failure;
 mod freeze;
-mod handler;
 mod health;
 mod hub;
 mod hub_file;
@@ -225,7 +224,7 @@ pub fn main() -> ExitCode {
             let text = "an argument is a secret key; save it in a file, and name this file in --secret-key-file\n";
             clap::Error::raw(error.kind(), text).exit();
         }
-        handler::with_better_tip(error).exit()
+        rule::with_better_tip(error).exit()
     });
     match run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())) {
         Ok(()) => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
 use durahub_proto::own::rule_service_client::RuleServiceClient;
 use durahub_proto::own::{self, WorkKind};
@@ -94,6 +95,33 @@ impl FromArgMatches for OptionArgs {
 
 fn flag_names() -> impl Iterator<Item = &'static str> {
     RULE_FLAGS.iter().map(|it| &*it.name)
+}
+
+/// clap suggests the word with the most similar letters, which would set the wrong handler, or miss this command.
+pub(super) fn with_better_tip(mut error: clap::Error) -> clap::Error {
+    let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let (flag, usage) = (text(ContextKind::InvalidArg), text(ContextKind::Usage));
+    let is_rule_flag = flag_names().any(|it| flag.strip_prefix("--") == Some(it));
+    let is_rule = match error.kind() {
+        ErrorKind::InvalidSubcommand => text(ContextKind::InvalidSubcommand) == "handler",
+        ErrorKind::UnknownArgument => {
+            usage.contains(" hub ") && (is_rule_flag || flag == "--entity" || flag == "--lift")
+        }
+        _ => false,
+    };
+    if is_rule {
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::SuggestedSubcommand);
+        let tip = "`durahub hub rule` shows and changes the rules of a name";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    let meant = match flag.as_str() {
+        "--on-deadline" | "--on-timeout" => "--on-cancel",
+        "--on-terminate" | "--on-termination" | "--on-error" => "--on-failure",
+        _ => return error,
+    };
+    error.insert(ContextKind::SuggestedArg, ContextValue::String(meant.to_owned()));
+    error
 }
 
 pub(super) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> anyhow::Result<()> {

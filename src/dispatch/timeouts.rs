@@ -50,7 +50,7 @@ async fn fail_attempt(
     let failure = wire::TaskFailureDetails {
         error_type: "DurahubTimeout".to_owned(),
         error_message: format!(
-            "activity {name} has no result after {timeout}, its timeout (durahub hub limit --timeout); \
+            "activity {name} has no result after {timeout}, its timeout (durahub hub rule --timeout); \
              it may still be running, and its result does not count"
         ),
         ..Default::default()

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
-
 use super::hub_settings::DEFAULT;
 use crate::engine::state::EndRules;
 use crate::input::choice;
@@ -16,15 +14,12 @@ pub(crate) const YES: &str = "yes";
 pub(crate) const NO: &str = "no";
 
 /// The handlers of one name of orchestrations.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Handlers {
     pub(crate) orchestration: String,
     pub(crate) on_cancel: Option<String>,
     pub(crate) on_failure: Option<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) on_cancel_undoes: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) on_failure_undoes: bool,
 }
 

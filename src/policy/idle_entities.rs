@@ -19,7 +19,7 @@ const NAME_BYTES: usize = 200;
 const SCHEDULE: &str = "schedule";
 
 /// Returns the name of the setting for a name of entities as people type it, such as `Chat` or `@chat@`.
-pub(crate) fn setting_for(name: &str) -> Result<String, String> {
+pub(super) fn setting_for(name: &str) -> Result<String, String> {
     let name = name.trim().trim_matches('@').to_lowercase();
     if name.is_empty()
         || name.len() > NAME_BYTES

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use durahub_proto::own::{Limit, WorkKind};
 
-use crate::engine::state::NamePattern;
+use super::hub_settings::DEFAULT;
 use crate::input::{choice, duration};
 
 /// The value that removes an option.
@@ -26,7 +26,7 @@ pub(crate) struct LimitOption {
     pub(crate) name: &'static str,
     pub(crate) value_name: &'static str,
     pub(crate) purpose: &'static str,
-    /// What `off` and other special values mean in a file and in `hub limit`.
+    /// What `off` and other special values mean in a file.
     special_values: &'static str,
     /// The value that exempts a name from the rule of a pattern.
     pub(crate) exemption: Option<&'static str>,
@@ -57,17 +57,6 @@ impl LimitOption {
     pub(crate) fn help(&self) -> String {
         format!("{}. {}", self.purpose, self.special_values)
     }
-
-    /// Returns the pattern and the value that apply to `target` if it has no value of its own.
-    pub(crate) fn inherited<'a>(
-        &self,
-        target: &Limit,
-        limits: impl Iterator<Item = &'a Limit>,
-    ) -> Option<(&'a String, String)> {
-        let others = limits.filter(|it| it.kind == target.kind && !it.has_same_target(target));
-        let rules = others.filter_map(|it| Some((&it.name, (self.get)(it)?)));
-        NamePattern::choose(rules, &target.name.to_lowercase())
-    }
 }
 
 pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
@@ -75,7 +64,7 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         name: "concurrent",
         value_name: COUNT,
         purpose: "How many may run at the same time",
-        special_values: "0: none starts. off: any number",
+        special_values: "off: any number",
         exemption: None,
         kinds: ALL_KINDS,
         is_per_tag: true,
@@ -250,7 +239,8 @@ pub(crate) fn list(text: &str) -> Result<Vec<String>, &'static str> {
 /// The reverse of [`list`]. `None` for an empty list.
 pub(crate) fn list_text(texts: &[String]) -> Option<String> {
     let plain = texts.first().map(|_| texts.join(", "))?;
-    let is_exact = list(&plain).is_ok_and(|read| read == texts);
+    let is_special = [DEFAULT, NEVER].iter().any(|word| choice::is(&plain, word));
+    let is_exact = !is_special && list(&plain).is_ok_and(|read| read == texts);
     Some(if is_exact { plain } else { serde_json::json!(texts).to_string() })
 }
 

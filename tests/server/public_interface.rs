@@ -2,7 +2,7 @@
 //! `tests/tools/dashboard/api-v1.txt` does the same for the REST API.
 //!
 //! An entry may go if the changelog of the coming release names it. For `flag durahub hub limit --lease`, write
-//! `durahub hub limit --lease` under the heading Removed.
+//! `durahub hub limit --lease` under the heading Removed. The name of a command also stands for its flags.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test --test server public_interface` adds the new entries before a release.
 
@@ -138,7 +138,7 @@ async fn add_json_output(entries: &mut Entries) {
         "hub create other",
         "hub list",
         "hub retention default --failed 1d",
-        "hub limit default --activity a --concurrent 1",
+        "hub limit default --activity a --pause",
         "schedule create s --start Order --every 1h",
         "schedule trigger s",
         "schedule get s",
@@ -184,7 +184,9 @@ fn is_named_in(changelog: &str, entry: &str) -> bool {
     let release = changelog.split("\n## ").nth(1).unwrap();
     let removed = release.split("\n### ").find(|section| section.starts_with("Removed"));
     let (_kind, name) = entry.split_once(' ').unwrap();
-    removed.is_some_and(|section| section.contains(&format!("`{name}`")))
+    let command = name.split(" -").next().unwrap();
+    let has_gone = |name| removed.is_some_and(|section| section.contains(&format!("`{name}`")));
+    has_gone(name) || has_gone(command)
 }
 
 #[test]

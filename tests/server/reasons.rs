@@ -138,7 +138,7 @@ async fn command_with_json_output_prints_the_reason() {
         ("instance rewind ended", 4, "REPAIR_REFUSED"),
         ("entity get @a@b", 3, "ENTITY_NOT_FOUND"),
         ("hub delete typo --yes", 9, "TASK_HUB_NOT_FOUND"),
-        ("hub limit default --activity=A --lift", 9, "NOT_FOUND"),
+        ("hub limit default --activity=A --resume", 9, "NOT_FOUND"),
         ("schedule delete a", 3, "SCHEDULE_NOT_FOUND"),
     ] {
         let ended = run(&server, &format!("{words} --output=json"));

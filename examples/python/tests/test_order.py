@@ -87,7 +87,7 @@ def test_a_charge_that_hangs_is_retried(durahub, mocks):
         retried.wait(30)
 
     mocks["charge"].side_effect = hang_once
-    durahub.run("hub", "limit", durahub.task_hub, "--activity", "charge", "--timeout", "1s")
+    durahub.run("hub", "rule", durahub.task_hub, "--activity", "charge", "--timeout", "1s")
 
     durahub.client().schedule_new_orchestration(order, input=LAPTOP)
 

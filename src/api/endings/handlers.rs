@@ -108,7 +108,7 @@ impl HubView {
             };
             if LIKE_OFF.contains(&lower.as_str()) {
                 warnings.insert(format!(
-                    "{name} counts as the name of an orchestration; for no handler, write off"
+                    "{name} counts as the name of an orchestration; for no handler, write never in `hub rule`, and off elsewhere"
                 ));
             } else if let Some(similar) = most_similar(name, known.iter().copied()).filter(is_near)
             {

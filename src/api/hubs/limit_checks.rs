@@ -40,9 +40,7 @@ fn target(limit: &Limit) -> Option<Problem> {
 
 fn pace(limit: &Limit) -> Option<Problem> {
     if limit.per_second.is_some_and(|rate| !RATES.contains(&rate)) {
-        Some(
-            "perSecond: is out of range; use 0.00001 to 1000000, or set concurrent to 0 to stop the work",
-        )
+        Some("perSecond: is out of range; use 0.00001 to 1000000, or pause the work")
     } else if limit.grace_milliseconds.is_some_and(|grace| grace > DAY) {
         Some("grace: is out of range; use at most one day")
     } else {

@@ -12,7 +12,7 @@ use crate::api::Api;
 use crate::api::model::{HubView, ItemKind, UncountedWork, excerpt};
 use crate::engine::state::NamePattern;
 use crate::input::choice;
-use crate::policy::limit_options::lift_notes;
+use crate::policy::limit_options::{LimitOption, lift_notes};
 
 /// The work to which a limit applies.
 #[derive(Clone, Debug)]
@@ -41,6 +41,11 @@ impl LimitTarget {
 
     pub(crate) fn name(&self) -> &str {
         &self.0.name
+    }
+
+    /// Whether a limit for this work can have an option.
+    pub(crate) fn has(&self, option: &LimitOption) -> bool {
+        option.kinds.contains(&self.0.kind()) && (option.is_per_tag || self.0.per_tag.is_empty())
     }
 
     pub(crate) fn per_tag(&self) -> Option<&str> {

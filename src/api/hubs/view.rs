@@ -22,6 +22,7 @@ use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
 use crate::engine::state::CountsRecord;
 use crate::input::words::quote;
 use crate::partition::state_machine::EngineView;
+use crate::policy::handlers::Handlers;
 
 /// Maximum number of pages that the node reads to group failures.
 const FAILURE_PAGES: usize = 10;
@@ -250,6 +251,11 @@ impl HubView {
             ErrorReason::HubNotFound.error(format!("task hub {} was deleted", self.name))
         })?;
         Ok(hub_response(&self.name, &record, &self.api.0.settings.policy.get()).into())
+    }
+
+    pub(crate) fn handlers(&self) -> Result<Vec<Handlers>, Status> {
+        let settings = self.settings()?.settings.into_iter();
+        Ok(Handlers::list(settings.map(|(name, it)| (name, it.value))))
     }
 
     pub(crate) async fn counts(&self) -> Result<HubCounts, Status> {

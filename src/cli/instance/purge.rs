@@ -143,5 +143,5 @@ async fn confirm_filter(
         page: String::new(),
     };
     let count = json::parse(InstanceServiceClient::new(connection).count_instances(request).await);
-    confirm::ask_to_delete(count, "instances", task_hub, change)
+    confirm::ask_to_delete(count, task_hub, change)
 }

@@ -1,4 +1,4 @@
-//! Enforces the limits of task hubs (`durahub hub limit`, invariant S17).
+//! Enforces the limits of task hubs (`durahub hub rule`, invariant S17).
 //!
 //! 1. Before the leader sends an item to which a limit applies, it looks for the item's *permit* ([`gate`]). Without a
 //!    permit, the item waits in a limit queue.

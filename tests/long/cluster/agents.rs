@@ -71,7 +71,7 @@ async fn agents_and_http_calls_continue_after_the_previous_version() {
     cluster.start_members_balanced().await;
     let client = cluster.client(1);
     let _worker = program().run(&client, WorkerOptions::default());
-    expect(&cluster, 0, "hub limit default --orchestration * --once yes");
+    expect(&cluster, 0, "hub rule default --orchestration * --once yes");
     client.start("agent", "Agent", "").await;
     think_three_times(&client).await;
     // Each node leads a partition with some of them, and all replicas must decide alike.

@@ -90,8 +90,8 @@ async fn leader_clock_timeouts_and_deletions_work_beside_the_previous_version() 
     }
     run(cluster.node(1), "entity signal @a@1 add").unwrap();
     let commands = [
-        "hub limit default --activity a --timeout 1m",
-        "hub limit default --entity a --batch 1",
+        "hub rule default --activity a --timeout 1m",
+        "hub rule default --entity a --batch 1",
         "entity delete @a@1 --waiting",
     ];
     for command in commands {

@@ -60,7 +60,7 @@ async fn compensations_and_repairs_work_beside_the_previous_version() {
     let (client, is_down) = (cluster.client(1), Arc::new(AtomicBool::new(true)));
     let options = WorkerOptions::default().serving(&["Run", "Payout", "undo", "Hasty"], &["bank"]);
     let _worker = program(&is_down).run(&client, options);
-    expect(&cluster, 0, "hub handler default --orchestration Payout --on-failure undo --undoes");
+    expect(&cluster, 0, "hub rule default --orchestration Payout --on-failure undo --undoes");
     for name in ["repaired", "waived"] {
         // The run itself waits for the refund.
         let payout = format!("{name}-payout");
@@ -72,7 +72,7 @@ async fn compensations_and_repairs_work_beside_the_previous_version() {
 
     is_down.store(false, Ordering::SeqCst);
     assert_eq!(count(&cluster, "due:yes"), 2);
-    expect(&cluster, 0, "hub limit default --orchestration Payout --once yes");
+    expect(&cluster, 0, "hub rule default --orchestration Payout --once yes");
     expect(&cluster, 0, "instance repair repaired --start-over");
     assert_eq!(client.output_of_long_run("repaired").await, "done");
     assert!(expect(&cluster, 4, "instance restart repaired").contains("the rule once"));

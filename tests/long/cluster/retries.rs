@@ -14,7 +14,7 @@ use harness::server::previous_binary;
 use harness::wait::{output_time, until_time};
 use harness::{Program, WorkerOptions};
 
-const RULE: [&str; 7] = ["hub", "limit", "default", "--activity", "*", "--retry-for", "1d"];
+const RULE: [&str; 7] = ["hub", "rule", "default", "--activity", "*", "--retry-for", "1d"];
 
 /// Runs a command for the gateway of the first node.
 pub(super) fn durahub(cluster: &Cluster, args: &[&str]) -> Output {

@@ -123,12 +123,13 @@ async fn a_pause_neither_ends_nor_misses_its_work_without_a_warning() {
     let change = async |flags: &str| {
         line(&server, &format!("hub limit default --activity {flags}")).await.code(0)
     };
+    let rule = "hub rule default --activity hello --concurrent 2";
     let state = async || {
         let limit = &rest(&server, "/limits").await["items"][0];
         (limit["isPaused"].as_bool().unwrap(), limit["resumesWith"].as_u64())
     };
     change("hello --pause").await;
-    assert_eq!(change("hello --pause --concurrent 2").await.err, "");
+    line(&server, rule).await.code(0);
     assert_eq!(state().await, (true, Some(2)));
     assert!(
         page(&server, "limit-set?kind=activity&name=hello")
@@ -147,7 +148,7 @@ async fn a_pause_neither_ends_nor_misses_its_work_without_a_warning() {
         302
     );
     assert_eq!(state().await, (true, Some(3)));
-    change("hello --concurrent 2").await.says("hello stays paused");
+    line(&server, rule).await.code(0).says("hello is paused");
     assert_eq!(state().await, (true, Some(2)));
 
     let limit = "/api/v1/hubs/default/limits/activity/hello";

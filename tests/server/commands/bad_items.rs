@@ -131,11 +131,10 @@ async fn worker_gets_three_copies_and_then_the_activity_waits_or_fails() {
         wait_for_page(&server, "/metrics", r#"name="fetch",reason="hangs"} 1"#).await;
         worker.expect_nothing(QUIET).await;
         if sets_timeout {
-            let set =
-                line(&server, "hub limit default --activity fetch --timeout 1h").await.code(0);
+            let set = line(&server, "hub rule default --activity fetch --timeout 1h").await.code(0);
             assert!(!set.err.contains("spelling"), "{}", set.err);
             worker.expect_nothing(4 * QUIET).await;
-            line(&server, "hub limit default --activity fetch --timeout 1s").await.code(0);
+            line(&server, "hub rule default --activity fetch --timeout 1s").await.code(0);
             let failure = worker.next_turn().await.history.result(1).unwrap().unwrap_err();
             return assert_eq!(failure.error_type, "DurahubTimeout");
         }
@@ -149,7 +148,7 @@ async fn worker_gets_three_copies_and_then_the_activity_waits_or_fails() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn timed_out_run_keeps_its_permit_and_its_late_result_does_not_count() {
     let server = TestServer::start_with_args(&["--activity-lease=1s"]).await;
-    line(&server, "hub limit default --activity ship --timeout 2s --concurrent 1 --grace 1h")
+    line(&server, "hub rule default --activity ship --timeout 2s --concurrent 1 --grace 1h")
         .await
         .code(0);
     let (client, mut worker) = server.client_and_worker().await;
@@ -176,14 +175,14 @@ async fn timed_out_run_keeps_its_permit_and_its_late_result_does_not_count() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn skipped_time_does_not_count_for_a_timeout_and_a_rewind_gives_new_time() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
-    line(&server, "hub limit default --activity * --timeout 1s").await.code(0);
+    line(&server, "hub rule default --activity * --timeout 1s").await.code(0);
     let (_, mut worker) = server.client_and_worker().await;
     schedule(&server, &mut worker, "a", "Ship").await;
     worker.next_activity().await;
     let turn = worker.next_turn_of("a").await;
     worker.complete_turn(&turn, vec![fail(2, turn.history.result(1).unwrap().unwrap_err())]).await;
 
-    line(&server, "hub limit default --activity ship --timeout 1h").await.code(0);
+    line(&server, "hub rule default --activity ship --timeout 1h").await.code(0);
     line(&server, "instance rewind a").await.code(0);
     let turn = worker.next_turn_of("a").await;
     let missing = (!turn.history.actions().contains(&1)).then(|| schedule_task(1, "Ship", ""));
@@ -198,27 +197,28 @@ async fn skipped_time_does_not_count_for_a_timeout_and_a_rewind_gives_new_time()
 async fn timeouts_and_batches_are_checked_and_listed() {
     let server = TestServer::start().await;
     for (args, error) in [
-        ("--entity a --timeout 2s", "timeout: only activities"),
+        ("--entity a --timeout 2s", "--timeout: entities have no such option"),
         ("--activity a --timeout 10ms", "timeout: is out of range"),
-        ("--activity a --timeout 2s --per-tag t", "without perTag"),
-        ("--activity a --batch 1", "batch: only entities"),
+        ("--activity a --timeout 2s --per-tag t", "without --per-tag"),
+        ("--activity a --batch 1", "--batch: activities have no such option"),
         ("--entity a --batch 0", "use 1 to 100"),
         ("--entity a --batch 101", "use 1 to 100"),
     ] {
-        line(&server, &format!("hub limit default {args}")).await.code(4).says(error);
+        line(&server, &format!("hub rule default {args}")).await.code(2).says(error);
     }
     let body = json!({ "timeoutMilliseconds": 120_000 }).to_string();
     assert_eq!(
         request(&server, "PUT", "/api/v1/hubs/default/limits/activity/a", body).await.0,
         204
     );
-    let all = line(&server, "hub limit default --entity b --batch 5 --output json").await.json();
+    line(&server, "hub rule default --entity b --batch 5").await.code(0);
+    let all = line(&server, "hub limit default --output json").await.json();
     assert_eq!(
         (&all["limits"][0]["timeout"], &all["limits"][1]["batch"]),
         (&json!("2m"), &json!(5))
     );
     wait_for_page(&server, "/hubs/default/limits", "timeout 2m").await;
-    line(&server, "hub limit default --activity a --timeout off").await.code(0);
+    line(&server, "hub rule default --activity a --timeout default").await.code(0);
     assert_eq!(rest(&server, "/limits").await["items"][0]["settings"]["batch"], 5);
 }
 

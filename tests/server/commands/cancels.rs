@@ -21,7 +21,7 @@ async fn with_handlers(args: &[&str]) -> TestServer {
     let server = TestServer::start_with_args(args).await;
     line(
         &server,
-        "hub handler default --orchestration Ord* --on-cancel undo --on-failure tell --undoes=no",
+        "hub rule default --orchestration Ord* --on-cancel undo --on-failure tell --undoes=no",
     )
     .await
     .code(0);
@@ -133,7 +133,7 @@ async fn a_restarted_server_sends_nothing_again_and_takes_no_step_as_unsent() {
 async fn an_attempt_that_was_lost_with_its_worker_is_unknown() {
     let server = with_handlers(&[]).await;
     let (_, mut worker) = server.client_and_worker().await;
-    line(&server, "hub limit default --activity charge --lease 1s").await.code(0);
+    line(&server, "hub rule default --activity charge --lease 1s").await.code(0);
     order(&server, &mut worker, "a", &["charge"]).await;
     worker.next_activity().await;
     drop(worker);
@@ -206,7 +206,7 @@ async fn a_cancel_warns_of_a_missing_handler_and_of_locks() {
         .says("releases the locks of @");
     assert_eq!(client.status("a").await, Terminated);
     lock_accounts(&client, &mut worker, "b").await;
-    line(&server, "hub limit default --orchestration o --deadline 1d")
+    line(&server, "hub rule default --orchestration o --deadline 1d")
         .await
         .code(0)
         .says("no handler");
@@ -245,7 +245,7 @@ async fn a_job_cancels_children_through_their_parents_and_skips_handlers() {
 async fn skipped_time_reaches_a_deadline_and_a_resume_warns_of_it() {
     let server = with_handlers(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;
-    line(&server, "hub limit default --orchestration order --deadline 3d").await.code(0);
+    line(&server, "hub rule default --orchestration order --deadline 3d").await.code(0);
     for id in ["a", "b"] {
         order(&server, &mut worker, id, &[]).await;
     }
@@ -269,7 +269,7 @@ async fn cancels_and_deadlines_continue_after_a_restore_into_other_partitions() 
     answer(&mut worker, "parent", vec![start_child(1, "child", "Pay", "")]).await;
     answer(&mut worker, "child", vec![schedule_task(1, "charge", "")]).await;
     worker.next_activity().await;
-    line(&server, "hub limit default --orchestration order --deadline 6s").await.code(0);
+    line(&server, "hub rule default --orchestration order --deadline 6s").await.code(0);
     order(&server, &mut worker, "late", &[]).await;
     line(&server, "instance cancel parent --grace 6s").await.code(0);
     line(&server, "hub set default --frozen yes").await.code(0);
@@ -306,21 +306,17 @@ async fn the_most_specific_handler_counts_and_wrong_values_get_a_remedy() {
         rest(&server, "/orchestrations/a").await["ending"]["handlerInstanceId"],
         json!(null)
     );
-    let left = line(
-        &server,
-        "hub handler default --orchestration order --on-cancel default --output json",
-    )
-    .await;
-    assert_eq!(
-        left.json()["handlers"],
-        json!([{ "orchestration": "ord*", "onCancel": "undo", "onFailure": "tell" }])
-    );
+    line(&server, "hub rule default --orchestration order --on-cancel default").await.code(0);
+    let left = line(&server, "hub rule default --orchestration order").await.code(0).out;
+    let handlers = left.lines().filter(|it| it.contains(" on_"));
+    let handlers = Vec::from_iter(handlers.map(|it| Vec::from_iter(it.split_whitespace().skip(1))));
+    assert_eq!(handlers, [["ord*", "on_cancel", "undo"], ["ord*", "on_failure", "tell"]]);
 
-    line(&server, "hub handler default --orchestration ordr --on-failure tell --undoes=no")
+    line(&server, "hub rule default --orchestration ordr --on-failure tell --undoes=no")
         .await
         .code(0)
         .says("check its spelling");
-    line(&server, "hub handler default --on-cancel undo").await.code(2).says("--orchestration");
+    line(&server, "hub rule default --on-cancel undo").await.code(2).says("--orchestration");
     for (route, body, status, remedy) in [
         ("PATCH /settings", json!({ "on-cancel:a,b": "undo" }), 400, "one name"),
         ("PATCH /settings", json!({ "on-failure:a": "" }), 400, "write off, default"),

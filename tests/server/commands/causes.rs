@@ -44,7 +44,7 @@ async fn a_list_tells_cancels_deadlines_and_terminations_apart() {
     for id in ["cancel", "stop", "active"] {
         order(&server, &mut worker, id, &[]).await;
     }
-    line(&server, "hub limit default --orchestration order --deadline 1m").await.code(0);
+    line(&server, "hub rule default --orchestration order --deadline 1m").await.code(0);
     order(&server, &mut worker, "late", &[]).await;
     line(&server, "instance cancel cancel --reason =customer").await.code(0);
     client.terminate("stop", "fraud").await;

@@ -11,7 +11,7 @@ use super::cancels::{QUIET, order};
 use super::repairs::{answer, page};
 use super::{line, request, rest};
 
-const RULE: &str = "hub handler default --orchestration Order --on-cancel undo --on-failure undo";
+const RULE: &str = "hub rule default --orchestration Order --on-cancel undo --on-failure undo";
 
 pub(super) async fn with_rule(mark: &str) -> TestServer {
     let server = TestServer::start_with_args(&["--ephemeral", "--on-nondeterminism=fail"]).await;
@@ -93,7 +93,7 @@ async fn the_permit_stays_taken_and_a_compensation_needs_only_those_that_no_ance
     let server = with_rule("--undoes").await;
     let (client, mut worker) = server.client_and_worker().await;
     for limit in ["* --concurrent 3", "Trip --concurrent 1", "Refund --concurrent 1"] {
-        line(&server, &format!("hub limit default --orchestration {limit}")).await.code(0);
+        line(&server, &format!("hub rule default --orchestration {limit}")).await.code(0);
     }
     client.start("other", "Refund", "").await;
     answer(&mut worker, "other", Vec::new()).await;
@@ -201,13 +201,16 @@ async fn previews_name_the_handler_and_a_termination_can_start_none() {
 async fn a_mark_stays_with_its_handler() {
     let server = with_rule("--undoes").await;
     let change = async |words: &str| {
-        line(&server, &format!("hub handler default --orchestration order {words}")).await
+        line(&server, &format!("hub rule default --orchestration order {words}")).await
     };
-    assert_eq!(line(&server, RULE).await.out.matches("undo (undoes)").count(), 2);
-    change("--on-failure tell").await.code(4).says("undoes: is missing for tell");
-    assert_eq!(change("--on-failure tell --undoes=no").await.out.matches("(undoes)").count(), 1);
-    assert!(!change("--on-cancel undo --undoes=no").await.code(0).out.contains("(undoes)"));
-    change("--undoes").await.code(2).says("--on-cancel");
+    let marks_after = async |words: &str| {
+        change(words).await.code(0);
+        page(&server, "limits").await.matches("(undoes)").count()
+    };
+    assert_eq!(marks_after("--on-cancel undo --on-failure undo").await, 2);
+    change("--on-failure tell").await.code(2).says("--undoes: is missing");
+    assert_eq!(marks_after("--on-failure tell --undoes=no").await, 1);
+    assert_eq!(marks_after("--on-cancel undo --undoes=no").await, 0);
     for (value, remedy) in [("yes", "set on-cancel:trip too"), ("maybe", "yes or no")] {
         let mark = Request::new("PATCH /settings", json!({ "undoes:on-cancel:Trip": value }));
         mark.send(server.addresses.http).await.is_problem(400, remedy);
@@ -224,19 +227,24 @@ async fn a_wrong_name_gets_a_warning_and_its_failure_stays_on_the_overview() {
     let change = async |name: &str| {
         line(
             &server,
-            &format!("hub handler default --orchestration Order --on-cancel {name} --undoes"),
+            &format!("hub rule default --orchestration Order --on-cancel {name} --undoes"),
         )
         .await
     };
     assert_eq!(change("undo").await.err, "");
-    change("none").await.says("write off");
+    change("none").await.says("write never");
     change("Undos").await.says("did you mean undo?");
 
     order(&server, &mut worker, "b", &[]).await;
     line(&server, "instance cancel b").await.code(0);
     let handler = handler_of(&server, "b").await;
     answer(&mut worker, &handler, vec![fail(1, failure("NotRegistered", ""))]).await;
-    change("default --on-failure default").await.code(0);
+    line(
+        &server,
+        "hub rule default --orchestration Order --on-cancel default --on-failure default",
+    )
+    .await
+    .code(0);
     assert!(page(&server, "limits").await.contains("1 handler has failed"));
 
     // Among many failed instances, the search needs the name that the rules have lost.

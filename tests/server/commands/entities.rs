@@ -204,7 +204,7 @@ async fn deletion_refuses_a_locked_entity_and_lets_a_waiting_lock_through() {
 #[tokio::test]
 async fn limit_sets_the_size_of_the_batches_of_one_name() {
     let server = TestServer::start().await;
-    line(&server, "hub limit default --entity Chat --batch 1").await.code(0);
+    line(&server, "hub rule default --entity Chat --batch 1").await.code(0);
     for entity in ["@chat@a", "@chat@a", "@counter@a", "@counter@a"] {
         signal(&server.client(), entity).await;
     }

@@ -155,7 +155,7 @@ async fn an_unseen_event_starts_the_next_run_and_a_waiting_client_gets_the_resul
     let server = TestServer::start().await;
     let (http, (client, mut worker)) = (server.addresses.http, server.client_and_worker().await);
     // The next run needs the permit of the first.
-    line(&server, "hub limit default --orchestration Cart --concurrent 1").await.code(0);
+    line(&server, "hub rule default --orchestration Cart --concurrent 1").await.code(0);
     // This wait begins before the instance exists.
     let over_grpc = tokio::spawn(async move { client.output("cart").await });
     line(&server, "instance get cart").await.code(3);

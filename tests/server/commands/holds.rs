@@ -200,7 +200,7 @@ async fn a_job_refuses_a_number_and_a_reset_needs_exactly_one_place() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_child_continues_at_once_under_a_limit_and_the_preview_names_what_stays_behind() {
     let server = TestServer::start().await;
-    line(&server, "hub limit default --orchestration Other --concurrent 1").await.code(0);
+    line(&server, "hub rule default --orchestration Other --concurrent 1").await.code(0);
     line(&server, "hub limit default --activity mail --pause").await.code(0);
     let (client, mut worker) = server.client_and_worker().await;
     client.start("parent", "Parent", "").await;

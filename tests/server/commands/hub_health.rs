@@ -31,7 +31,7 @@ async fn until_figures(server: &TestServer, expected: Value) {
 async fn each_run_counts_once_whatever_ends_it() {
     let mut server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
-    line(&server, "hub limit default --activity hang --timeout 1s").await.code(0);
+    line(&server, "hub rule default --activity hang --timeout 1s").await.code(0);
     line(&server, "hub limit default --activity SendMail --pause").await.code(0);
     order(&server, &mut worker, "failed", &["Book"]).await;
     let activity = worker.next_activity().await;

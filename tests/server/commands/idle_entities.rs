@@ -51,9 +51,9 @@ async fn the_most_specific_rule_deletes_a_state_after_its_last_operation() {
     rest(&server, "/entities/@chat@read").await;
     server.advance_time("20d");
 
-    let rule = "hub retention default --entity @Chat --idle 30d";
-    at_terminal(&server, rule, "n").await.code(2).says("deletes 1 of the entities of");
-    assert!(line(&server, rule).await.code(0).out.contains("chat    30d"));
+    let rule = "hub rule default --entity @Chat --idle 30d";
+    at_terminal(&server, rule, "n").await.code(2).says("named chat are deleted after 30d");
+    line(&server, &format!("{rule} --yes")).await.code(0);
     wait_for_states(&server, &["@account@a", "@cart@a", "@chat@active", "@schedule@a"]).await;
     assert!(server.http_get("/hubs/default").await.unwrap().1.contains("expire after 30d"));
 
@@ -65,7 +65,7 @@ async fn the_most_specific_rule_deletes_a_state_after_its_last_operation() {
     wait_for_states(&server, &["@account@a", "@chat@active", "@schedule@a"]).await;
     server.advance_time("11d");
     wait_for_states(&server, &["@account@a", "@schedule@a"]).await;
-    line(&server, "hub retention default --entity acc* --idle default").await.code(0);
+    line(&server, "hub rule default --entity acc* --idle default --yes").await.code(0);
     wait_for_states(&server, &["@schedule@a"]).await;
     let series = r#"durahub_entities_expired_total{hub="default"}"#;
     until(series, async || server.metric(series).await == 4.0).await;
@@ -84,7 +84,7 @@ async fn a_lock_and_a_waiting_or_delayed_operation_keep_a_state() {
     lock_accounts(&client, &mut worker, "owner").await;
     let turn = worker.next_turn_of("owner").await;
 
-    line(&server, "hub retention default --entity * --idle 1s").await.code(0);
+    line(&server, "hub rule default --entity * --idle 1s --yes").await.code(0);
     wait_for_states(&server, &["@account@a", "@chat@delayed", "@chat@waiting"]).await;
     worker.complete_turn(&turn, vec![complete(2, "")]).await;
     wait_for_states(&server, &["@chat@delayed", "@chat@waiting"]).await;
@@ -98,7 +98,7 @@ async fn expiry_waits_for_a_freeze_and_continues_after_a_restore_into_other_part
     let ids = ["@account@a", "@chat@a", "@chat@b", "@chat@c"];
     touch(&server, &mut worker, &ids).await;
     line(&server, "hub freeze default").await.code(0);
-    line(&server, "hub retention default --entity chat --idle 1s").await.code(0);
+    line(&server, "hub rule default --entity chat --idle 1s --yes").await.code(0);
     // A lower bound: without the freeze, the states would expire in this time.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     let backup = back_up(&server, directory.path()).await;
@@ -117,15 +117,15 @@ async fn expiry_waits_for_a_freeze_and_continues_after_a_restore_into_other_part
 #[tokio::test]
 async fn a_wrong_rule_gets_an_error_with_the_remedy() {
     let server = TestServer::start().await;
-    line(&server, "hub retention default --entity @chat@ann --idle 1d")
+    line(&server, "hub rule default --entity @chat@ann --idle 1d --yes")
         .await
         .code(2)
-        .says("without a key");
-    line(&server, "hub retention default --entity chat,cart --idle 1d")
+        .says("has the key of an entity");
+    line(&server, "hub rule default --entity chat,cart --idle 1d --yes")
         .await
         .code(2)
         .says("one name");
-    line(&server, "hub retention default --idle 1d").await.code(2).says("--entity");
+    line(&server, "hub rule default --idle 1d").await.code(2).says("--entity");
     let set =
         async |rules| Request::new("PATCH /settings", rules).send(server.addresses.http).await;
     set(json!({ "keep-entity:": "1d" })).await.is_problem(400, "such as chat");

@@ -22,7 +22,7 @@ async fn work_that_waits_for_a_paused_limit_is_visible_and_a_resume_restores_the
 
     let limit = "/api/v1/hubs/default/limits/activity/Hello";
     assert_eq!(request(&server, "PUT", limit, r#"{"concurrent": 5}"#).await.0, 204);
-    line(&server, "hub limit default --activity hello --concurrent 0").await.code(0);
+    line(&server, "hub limit default --activity hello --pause").await.code(0);
     assert_eq!(request(&server, "POST", &format!("{limit}/pause"), "").await.0, 204);
     for number in 0..12 {
         client.start(&format!("order-{number}"), "Greet", "1").await;
@@ -72,13 +72,14 @@ async fn three_imports() -> (TestServer, Worker) {
 #[tokio::test]
 async fn a_new_limit_says_how_much_running_work_it_does_not_count() {
     let (server, mut worker) = three_imports().await;
+    let rule = async |args| line(&server, &format!("hub rule default {args}")).await.code(0);
     let limit = async |args| line(&server, &format!("hub limit default {args}")).await.code(0);
-    limit("--orchestration Load --concurrent 3")
+    rule("--orchestration Load --concurrent 3")
         .await
-        .says("the limit of Load does not count 3 orchestrations that are already running");
-    limit("--activity co* --concurrent 1").await.says("does not count 3 activities");
+        .says("the limit of load does not count 3 orchestrations that are already running");
+    rule("--activity co* --concurrent 1").await.says("does not count 3 activities");
     for args in ["--activity co* --concurrent 2", "--activity copy --per-second 5"] {
-        assert_eq!(limit(args).await.err, "");
+        assert_eq!(rule(args).await.err, "");
     }
 
     // This orchestration has a permit, which it keeps during the pause.

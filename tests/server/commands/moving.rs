@@ -66,7 +66,7 @@ async fn frozen_task_hub_finishes_running_activities_and_starts_nothing_until_it
 async fn schedules_limits_jobs_holds_and_earlier_executions_continue_in_other_partitions() {
     let (server, directory) = (TestServer::start().await, tempfile::tempdir().unwrap());
     let (client, worker) = (server.client(), greeter(&server));
-    line(&server, "hub limit default --orchestration Await --concurrent 12").await.code(0);
+    line(&server, "hub rule default --orchestration Await --concurrent 12").await.code(0);
     line(&server, "hub set default --on-nondeterminism hold").await.code(0);
     for number in 0..12 {
         client.wait_started(&client.start(&format!("wait-{number}"), "Await", "").await).await;

@@ -24,21 +24,26 @@ async fn each_surface_shows_the_rule_and_a_wrong_one_gets_its_remedy() {
     assert!(line(&server, "hub export default").await.out.contains("once = true"));
     assert!(line(&server, "hub limit default").await.out.contains("ONCE"));
     assert!(page(&server, "limits").await.contains("an id runs once"));
-    line(&server, "hub limit default --activity pay --once yes")
-        .await
-        .code(4)
-        .says("only orchestrations");
-    line(&server, "hub limit default --orchestration a --once twice")
+    line(&server, "hub rule default --activity pay --once yes")
         .await
         .code(2)
-        .says("yes, no or off");
+        .says("activities have no such option");
+    line(&server, "hub rule default --orchestration a --once twice")
+        .await
+        .code(2)
+        .says("yes, no or default");
     assert!(
         page(&server, "limit-lift?kind=orchestration&name=payout").await.contains("once stays")
     );
-    let lift = Request::new("DELETE /limits/orchestration/payout", json!({}));
-    lift.send(server.addresses.http).await.warns(204, "once stays");
+    line(&server, "hub rule default --orchestration payout --concurrent 5 --deadline 1d")
+        .await
+        .code(0);
+    for warning in ["this removes concurrent 5, deadline 1d", "once stays"] {
+        let lift = Request::new("DELETE /limits/orchestration/payout", json!({}));
+        lift.send(server.addresses.http).await.warns(204, warning);
+    }
     assert!(line(&server, "hub export default").await.out.contains("once = true"));
-    line(&server, "hub limit default --orchestration payout --once off").await.code(0);
+    line(&server, "hub rule default --orchestration payout --once default").await.code(0);
     assert!(!line(&server, "hub export default").await.out.contains("once"));
 }
 

@@ -40,7 +40,7 @@ async fn waiting_starts() -> (TestServer, Vec<Sent>) {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_accepted_termination_reaches_the_child_and_the_handler() {
     let server = TestServer::start().await;
-    line(&server, "hub handler default --orchestration order --on-failure undo --undoes=no")
+    line(&server, "hub rule default --orchestration order --on-failure undo --undoes=no")
         .await
         .code(0);
     let (client, mut worker) = server.client_and_worker().await;

@@ -11,22 +11,22 @@ use super::repairs::{answer, page};
 use super::{line, rest};
 
 #[tokio::test]
-async fn never_exempts_a_name_from_a_deadline_but_off_does_not() {
+async fn never_exempts_a_name_from_a_deadline_but_default_does_not() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
     let (client, mut worker) = server.client_and_worker().await;
-    let limit = async |words: &str| {
-        line(&server, &format!("hub limit default --orchestration {words}")).await.code(0)
+    let rule = async |words: &str| {
+        line(&server, &format!("hub rule default --orchestration {words}")).await.code(0)
     };
-    limit("* --deadline 1h").await;
-    limit("early --deadline never").await;
-    limit("other --concurrent 5 --deadline off")
+    rule("* --deadline 1h").await;
+    rule("early --deadline never").await;
+    rule("other --concurrent 5 --deadline default")
         .await
-        .says("the deadline of * applies, which is 1h");
+        .says("* has --deadline 1h, which applies now");
     for name in ["early", "late", "other"] {
         client.start(name, name, "").await;
         answer(&mut worker, name, Vec::new()).await;
     }
-    limit("late --deadline never").await;
+    rule("late --deadline never").await;
     assert!(page(&server, "limits").await.contains("deadline never"));
     server.advance_time("2h");
     client.wait_status("other", Terminated).await;
@@ -41,11 +41,11 @@ async fn never_exempts_a_name_from_a_timeout() {
     let client = server.client();
     let mut worker =
         Worker::connect(&client, WorkerOptions::default().serving(&["order"], &[])).await;
-    line(&server, "hub limit default --activity * --timeout 1s").await.code(0);
-    line(&server, "hub limit default --activity export --timeout never").await.code(0);
-    line(&server, "hub limit default --activity export --timeout 0s")
+    line(&server, "hub rule default --activity * --timeout 1s").await.code(0);
+    line(&server, "hub rule default --activity export --timeout never").await.code(0);
+    line(&server, "hub rule default --activity export --timeout 0s")
         .await
-        .code(4)
+        .code(2)
         .says("out of range");
     let mut runs = Vec::new();
     for name in ["export", "charge"] {
@@ -69,21 +69,40 @@ async fn never_exempts_a_name_from_a_timeout() {
 #[tokio::test]
 async fn a_mistaken_rule_gets_the_right_hint() {
     let server = TestServer::start().await;
-    line(&server, "hub handler default --orchestration a --on-deadline b")
+    line(&server, "hub rule default --orchestration a --on-deadline b")
         .await
         .code(2)
         .says("exists: '--on-cancel'");
-    line(&server, "hub limit default --orchestration a --timeout 2m")
+    line(&server, "hub rule default --orchestration a --timeout 2m")
         .await
-        .code(4)
+        .code(2)
         .says("--deadline");
+    for words in [
+        "limit --activity a --concurrent 1",
+        "limit --activity a --lift",
+        "retention --entity a --idle 1d",
+        "handler default",
+    ] {
+        line(&server, &format!("hub {words}"))
+            .await
+            .code(2)
+            .says("`durahub hub rule` shows and changes");
+    }
+    line(&server, "hub rule default --activity a --timeout 1m --lease 2m")
+        .await
+        .code(0)
+        .says("the lease has no effect");
+    line(&server, "hub rule default --orchestration a --deadline 1d --concurrent 1 --grace 1m")
+        .await
+        .code(0)
+        .says("--grace does not apply");
     line(&server, "entity signal @wallet@ann add").await.code(0);
-    line(&server, "hub retention default --entity walet --idle 1d")
+    line(&server, "hub rule default --entity walet --idle 1d --yes")
         .await
         .code(0)
         .says("did you mean wallet?");
     assert_eq!(
-        line(&server, "hub retention default --entity wallet --idle 1d").await.code(0).err,
+        line(&server, "hub rule default --entity wallet --idle 1d --yes").await.code(0).err,
         ""
     );
 }

@@ -47,7 +47,7 @@ async fn an_exception_during_a_replay_repeats_no_step_and_is_held() {
 async fn a_repaired_parent_takes_its_permit_before_its_child_continues() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
-    line(&server, "hub limit default --orchestration Import --concurrent 1").await.code(0);
+    line(&server, "hub rule default --orchestration Import --concurrent 1").await.code(0);
     client.start("a", "Import", "").await;
     answer(&mut worker, "a", vec![start_child(1, "child", "Load", "")]).await;
     fail_with(&mut worker, "child", "KeyError").await;
@@ -75,7 +75,7 @@ async fn a_repaired_parent_takes_its_permit_before_its_child_continues() {
 async fn the_permit_of_a_run_that_an_operator_has_replaced_returns_after_the_grace_period() {
     let server = TestServer::start().await;
     let (client, mut worker) = server.client_and_worker().await;
-    line(&server, "hub limit default --activity upload --concurrent 1 --grace 200ms").await.code(0);
+    line(&server, "hub rule default --activity upload --concurrent 1 --grace 200ms").await.code(0);
     client.start("a", "Order", "").await;
     answer(&mut worker, "a", (1..=3).map(|id| schedule_task(id, "upload", "")).collect()).await;
     client.suspend("a").await;

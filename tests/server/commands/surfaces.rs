@@ -28,13 +28,12 @@ hub unfreeze                 | set_settings                       | /settings
 hub retention                | set_retention                      | /retention
 hub rule                     | list_limits                        | /limits
 hub rule --timeout           | put_limit                          | /limit-set
-hub handler --on-cancel      | set_settings                       | /handler
+hub rule --on-cancel         | set_settings                       | /handler
 hub limit                    | list_limits                        | /limits
 hub resend                   | resend_activities                  | /resend?name=pay
-hub limit --concurrent       | put_limit                          | /limit-set
 hub limit --pause            | pause_limit                        | /limit-pause
 hub limit --resume           | resume_limit                       | /limit-resume?name=a
-hub limit --lift             | delete_limit                       | /limit-lift?name=a
+hub rule --concurrent        | delete_limit                       | /limit-lift?name=a
 instance list                | list_orchestrations                | /orchestrations
 instance list --count        | count_orchestrations               | /orchestrations
 instance list --group-by     | get_failures                       | ?
@@ -213,7 +212,7 @@ async fn a_provisioning_script_can_run_twice_but_a_different_state_is_still_an_e
     for (command, plain_code) in [
         ("hub create shop", 9),
         ("hub delete shop --yes", 9),
-        ("hub limit default --activity a --lift", 9),
+        ("hub limit default --activity a --resume", 9),
         ("instance start A --id a --input 1", 4),
         ("instance purge nobody", 3),
         ("schedule create s --cron @midnight --start A", 4),

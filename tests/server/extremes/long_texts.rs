@@ -24,8 +24,8 @@ fn route(pattern: &str, id: &str) -> String {
     pattern.replace("ID", &id.replace('注', "%E6%B3%A8"))
 }
 
-async fn limit(server: &TestServer, args: &str) {
-    let line = format!("hub limit default {args}");
+async fn rule(server: &TestServer, args: &str) {
+    let line = format!("hub rule default {args}");
     run(server, &Vec::from_iter(line.split(' '))).await.code(0);
 }
 
@@ -40,7 +40,7 @@ async fn compact_and_restart(server: &mut TestServer) {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_limit_counts_each_long_value_of_a_tag_separately() {
     let mut server = TestServer::start().await;
-    limit(&server, "--orchestration Import --per-tag source --concurrent 1").await;
+    rule(&server, "--orchestration Import --per-tag source --concurrent 1").await;
     let start = |id: &str, source: &str| wire::CreateInstanceRequest {
         instance_id: id.into(),
         name: "Import".into(),
@@ -69,7 +69,7 @@ async fn a_limit_counts_each_long_value_of_a_tag_separately() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_longest_ids_work() {
     let mut server = TestServer::start_with_args(&LONG_IDS).await;
-    limit(&server, "--activity Step --concurrent 1").await;
+    rule(&server, "--activity Step --concurrent 1").await;
     let [parent, child, entity] = ["root", "leaf", "@en@"].map(longest_id);
     let (http, (_, mut worker)) = (server.addresses.http, server.client_and_worker().await);
     // A large row has chunks, whose keys are longer.

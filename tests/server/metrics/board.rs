@@ -79,9 +79,9 @@ async fn cause_rare_events(server: &TestServer) {
     worker.complete_turn(&turn, vec![complete(3, "done")]).await;
     client.wait("one").await;
 
-    for rule in ["--orchestration Stopped --concurrent 0", "--activity Flaky --retry-for 1h"] {
+    for rule in ["limit --orchestration Stopped --pause", "rule --activity Flaky --retry-for 1h"] {
         let mut limit = tokio::process::Command::new(harness::binary());
-        limit.args(["hub", "limit", "mishaps"]).args(rule.split(' '));
+        limit.arg("hub").args(rule.split(' ')).arg("mishaps");
         let set = limit.args(["--endpoint", &format!("http://{}", server.addresses.grpc)]).output();
         assert!(set.await.unwrap().status.success());
     }

@@ -223,7 +223,7 @@ async fn stop_of_newer_javascript_or_of_dotnet_framework_frees_the_activities() 
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn timed_out_run_keeps_its_slot_in_a_go_worker() {
     let server = TestServer::start().await;
-    run_command(&server, &["hub", "limit", "default", "--activity=Charge", "--timeout=1s"]);
+    run_command(&server, &["hub", "rule", "default", "--activity=Charge", "--timeout=1s"]);
     let client = server.client().with_user_agent("grpc-go/1.83.2");
     let options = WorkerOptions { orchestrations: 9, activities: 1, ..direct() };
     let mut worker = Worker::connect(&client, options).await;

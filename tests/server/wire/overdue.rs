@@ -13,10 +13,10 @@ use harness::{TestServer, Worker, WorkerOptions};
 
 const OVERDUE: &str = r#"durahub_overdue_activities{hub="default"}"#;
 
-/// Runs `durahub hub limit default`, and returns its output or its error.
-fn limit(server: &TestServer, args: &str) -> Result<String, String> {
+/// Runs `durahub hub` for the task hub `default`, and returns its output or its error.
+fn hub(server: &TestServer, args: &str) -> Result<String, String> {
     let mut command = Command::new(harness::binary());
-    command.args(["hub", "limit", "default"]).args(args.split(' '));
+    command.arg("hub").args(args.split(' ')).arg("default");
     let ended = output(command.arg(format!("--endpoint=http://{}", server.addresses.grpc)));
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if ended.status.success() { Ok(text(ended.stdout)) } else { Err(text(ended.stderr)) }
@@ -37,28 +37,29 @@ async fn wait_for_metric(server: &TestServer, series: &str, value: f64) {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn lease_of_a_name_replaces_the_general_lease_and_applies_to_running_activities() {
     let server = TestServer::start_with_args(&["--activity-lease=1s"]).await;
-    limit(&server, "--activity * --lease 1h").unwrap();
+    hub(&server, "rule --activity * --lease 1h").unwrap();
     let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
     schedule(&server, &mut worker, "a", &["SendMail", "Import"]).await;
     worker.next_activity().await;
     worker.next_activity().await;
     worker.expect_nothing(Duration::from_millis(2500)).await;
 
-    let list = limit(&server, "--activity sendmail --lease 2s --output json").unwrap();
+    hub(&server, "rule --activity sendmail --lease 2s").unwrap();
+    let list = hub(&server, "limit --output json").unwrap();
     assert!(list.contains(r#""lease": "2s""#), "{list}");
     for _ in 0..2 {
         assert_eq!(worker.next_activity().await.request.name, "SendMail");
     }
-    limit(&server, "--activity SendMail --lease off").unwrap();
-    assert_eq!(limit(&server, "--output table").unwrap().lines().count(), 2);
+    hub(&server, "rule --activity SendMail --lease default").unwrap();
+    assert_eq!(hub(&server, "limit").unwrap().lines().count(), 2);
 
     for (args, error) in [
-        ("--entity a --lease 2s", "only activities"),
+        ("--entity a --lease 2s", "entities have no such option"),
         ("--activity a --lease 10ms", "one second to seven days"),
-        ("--activity a --lease 2s --per-tag t", "without perTag"),
+        ("--activity a --lease 2s --per-tag t", "without --per-tag"),
         ("--activity a --lease soon", "such as 2m"),
     ] {
-        let refusal = limit(&server, args).unwrap_err();
+        let refusal = hub(&server, &format!("rule {args}")).unwrap_err();
         assert!(refusal.contains(error), "{refusal}");
     }
 }
@@ -94,7 +95,7 @@ async fn activities_of_ended_and_purged_orchestrations_leave_the_queues() {
     drops.send(server.addresses.http).await;
     let [ready, limited, leased] = ["ready_items", "limited_items", "leases"]
         .map(|name| format!(r#"durahub_{name}{{hub="default",kind="activity"}}"#));
-    limit(&server, "--activity Stopped --concurrent 0").unwrap();
+    hub(&server, "limit --activity Stopped --pause").unwrap();
     let options = WorkerOptions::default().serving(&["Order"], &["Stopped", "Running"]);
     let mut worker = Worker::connect(&client, options).await;
     schedule(&server, &mut worker, "terminated", &["NoWorker", "Stopped", "Running"]).await;

@@ -155,7 +155,7 @@ def test_deadline_begins_afresh_after_a_restore(stored_hub, tmp_path):
     hub, deadline, code = stored_hub, 6, ([packed_order, undo], ["charge", "ship", "refund"])
     hub.add_worker(*code)
     hub.compensate(packed_order, undo, ["cancel"])
-    hub.limit(f"--orchestration packed_order --deadline {deadline}s")
+    hub.rule(f"--orchestration packed_order --deadline {deadline}s")
     for it in ("shipped", "forgotten"):
         hub.start(packed_order, it)
     expiry = time.monotonic() + deadline

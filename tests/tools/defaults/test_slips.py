@@ -82,10 +82,11 @@ def test_start_that_grpc_has_repeated_charges_once(hub, cleanup):
     assert (hub.end("order"), hub.ledger.effects) == (None, ["charge"] * 2)
 
 
-@pytest.mark.parametrize(("change", "resumed"), [("--concurrent 2", 2), ("--concurrent off", None), ("--lift", None), ("--timeout 1h", 5)])
+@pytest.mark.parametrize(("change", "resumed"), [("--concurrent 2", 2), ("--concurrent default", None), ("--timeout 1h", 5)])
 def test_only_a_resume_ends_a_pause(hub, change, resumed):
-    for words in ("--concurrent 5", "--pause", change):
-        hub.limit(f"--activity charge {words}")
+    hub.rule("--activity charge --concurrent 5")
+    hub.limit("--activity charge --pause")
+    hub.rule(f"--activity charge {change}")
     (limit,) = hub.json("hub limit default")["limits"]
     assert (limit["isPaused"], limit["resumesWith"]) == (True, resumed)
     hub.add_worker([order], ["charge"])
@@ -99,15 +100,15 @@ def test_only_a_resume_ends_a_pause(hub, change, resumed):
 def test_change_at_the_same_time_ends_no_pause(hub):
     with ThreadPoolExecutor() as pool:
         for _ in range(30):
-            hub.limit("--activity charge --resume --concurrent 5")
-            list(pool.map(hub.limit, ["--activity charge --pause", "--activity charge --concurrent 6"]))
+            hub.rule("--activity charge --concurrent 5")
+            hub.limit("--activity charge --resume")
+            list(pool.map(hub.run, ["hub limit default --activity charge --pause", "hub rule default --activity charge --concurrent 6"]))
             assert hub.json("hub limit default")["limits"][0]["isPaused"]
 
 
 def test_new_handler_must_say_whether_it_undoes(hub):
     for words in (
         "hub rule default --orchestration order --on-failure undo_order",
-        "hub handler default --orchestration order --on-failure undo_order",
         f"hub apply {hub.write('new.toml', FILE.format('undo_order'))} --task-hub default",
     ):
         assert "undoes: is missing" in hub.run(words, None)
@@ -118,7 +119,7 @@ def test_new_handler_must_say_whether_it_undoes(hub):
 def test_stored_handler_keeps_its_choice_and_the_export_writes_it(hub, undoes):
     hub.apply(FILE.format("undo_order") + f"undoes = {undoes}\n")
     hub.apply(FILE.format("undo_order") + 'deadline = "1d"\n')
-    hub.run("hub handler default --orchestration order --on-failure undo_order")
+    hub.run("hub rule default --orchestration order --on-failure undo_order")
     assert f"undoes = {undoes}" in hub.run("hub export default")
     assert "undoes: is missing" in hub.apply(FILE.format("tell_staff"), code=None)
 

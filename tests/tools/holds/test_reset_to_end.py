@@ -92,7 +92,7 @@ def test_only_the_activity_without_a_result_runs_again(hub, reset):
 
 
 def test_activity_that_waited_for_a_retry_runs_again(hub, reset):
-    hub.limit("--activity ship --retry-for 1d")
+    hub.rule("--activity ship --retry-for 1d")
     hub.ledger.down.add("ship")
     hub.deploy(order)
     hub.start(order, "order")
@@ -262,7 +262,7 @@ def test_cancelled_instance_is_refused(hub, reset):
 
 @pytest.mark.parametrize("option", ["--undoes=no", "--undoes"])
 def test_instance_whose_handler_has_begun_a_step_is_refused(hub, reset, option):
-    hub.run(f"hub handler default --orchestration paid_order --on-failure undo {option}")
+    hub.run(f"hub rule default --orchestration paid_order --on-failure undo {option}")
     pay(hub, "order")
     terminate(hub, "order")
     handler = hub.handler_of("order")

@@ -144,9 +144,12 @@ class Hub:
     def limit(self, words):
         return self.run(f"hub limit default {words}")
 
+    def rule(self, words):
+        return self.run(f"hub rule default {words}")
+
     def compensate(self, orchestration, handler, events=("failure",)):
         options = " ".join(f"--on-{it} {handler.__name__}" for it in events)
-        self.run(f"hub handler default --orchestration {orchestration.__name__} {options} --undoes")
+        self.run(f"hub rule default --orchestration {orchestration.__name__} {options} --undoes")
 
     def start(self, orchestrator, instance, argument=None):
         self.client.schedule_new_orchestration(orchestrator.__name__, instance_id=instance, input=argument)

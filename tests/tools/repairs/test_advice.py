@@ -7,7 +7,7 @@ from rig import REFUSED, until
 
 
 def test_preview_warns_of_a_payment_that_has_timed_out(hub):
-    hub.limit("--activity pay --timeout 1s")
+    hub.rule("--activity pay --timeout 1s")
     hub.ledger.slow.add("pay")
     hub.deploy(payout)
     hub.start(payout, "payout")
@@ -109,7 +109,7 @@ def notify(ctx, _):
 
 @pytest.mark.parametrize(("handler", "flag"), [(refuse, "--undoes"), (notify, "--undoes=no")])
 def test_advice_names_the_rewind_after_a_handler_that_has_compensated_nothing(hub, handler, flag):
-    hub.run(f"hub handler default --orchestration order --on-failure {handler.__name__} {flag}")
+    hub.run(f"hub rule default --orchestration order --on-failure {handler.__name__} {flag}")
     hub.ledger.down.add("ship")
     hub.deploy(order, handler)
     hub.start(order, "order")

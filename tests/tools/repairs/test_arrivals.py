@@ -95,7 +95,7 @@ def test_event_goes_with_a_child_that_starts_over_but_not_with_a_new_start(hub, 
 
 
 def test_event_goes_with_a_child_that_a_rewind_starts_over(hub):
-    hub.limit("--orchestration approved_shipment --deadline 1h")
+    hub.rule("--orchestration approved_shipment --deadline 1h")
     start_basket(hub)
     until(lambda: hub.ledger.effects)
     hub.await_step("order", name="reserve", state="completed")

@@ -53,7 +53,7 @@ def expect_cheque_only_after_the_refund(hub, handler):
     [("cancel", "--to Termination"), ("deadline", "--to Termination"), ("terminate", "--to Termination"), ("terminate", "--to-end")],
 )
 def test_parent_that_had_ended_waits_again_after_a_reset(hub, end, option):
-    hub.limit("--orchestration cheque_shop --deadline 1d")
+    hub.rule("--orchestration cheque_shop --deadline 1d")
     handler = hub.leave_uncompensated(cheque_shop)
     until(lambda: "compensation of child order" in hub.run("instance get shop"))
     hub.run("time advance 25h" if end == "deadline" else f"instance {end} shop")

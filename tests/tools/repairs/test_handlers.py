@@ -52,7 +52,7 @@ def test_handler_that_cannot_continue_does_not_repeat_a_completed_child(hub):
 
 @pytest.mark.parametrize("command", ["waive", "purge"])
 def test_waiver_is_refused_while_a_child_of_the_handler_can_refund(hub, command):
-    hub.limit("--activity refund --retry-for 1d")
+    hub.rule("--activity refund --retry-for 1d")
     hub.ledger.down.add("refund")
     fail_order(hub, undo_in_child, undo)
     until(lambda: "refund" in hub.ledger.attempts)

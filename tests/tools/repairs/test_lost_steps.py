@@ -35,7 +35,7 @@ def expect_withdrawn_and_unpaid(hub):
 
 
 def start_in_outage(hub, program, argument=None):
-    hub.limit("--activity * --retry-for 10d")
+    hub.rule("--activity * --retry-for 10d")
     hub.ledger.down |= {"pay", "ship"}
     hub.deploy(program)
     hub.start(program, "order", argument)

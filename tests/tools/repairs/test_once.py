@@ -11,7 +11,7 @@ def test_handler_does_not_get_a_child_that_never_started(hub):
     def reverse(ctx, end):
         yield when_all([ctx.call_activity("refund", input=it["input"]) for it in end["steps"]])
 
-    hub.limit("--orchestration payout --once yes")
+    hub.rule("--orchestration payout --once yes")
     hub.compensate(payouts, reverse)
     hub.deploy(payouts, payout, reverse)
     hub.start(payouts, "first", ["ann"])
@@ -21,19 +21,14 @@ def test_handler_does_not_get_a_child_that_never_started(hub):
     assert hub.ledger.effects == ["pay ann", "pay bob", "refund bob"]
 
 
-def test_lifted_limit_keeps_the_rule_and_names_what_it_removes(hub):
-    hub.limit("--orchestration payout --once yes --concurrent 5")
-    text = hub.limit("--orchestration payout --lift")
+def test_removed_limit_keeps_the_rule(hub):
+    hub.rule("--orchestration payout --once yes --concurrent 5")
+    hub.rule("--orchestration payout --concurrent default")
     hub.deploy(payouts, payout)
     for parent, end in [("first", "paid"), ("second", "failed")]:
         hub.start(payouts, parent, ["ann"])
         assert hub.end(parent) == end
     assert hub.ledger.effects == ["pay ann"]
-    assert ("concurrent" in text, "once" in text) == (True, True)
-
-    hub.limit("--activity pay --per-second 5 --retry-for 1d --retry-except Declined")
-    text = hub.limit("--activity pay --lift").replace("_", "-")
-    assert [it for it in ["per-second", "retry-for", "retry-except"] if it not in text] == []
 
 
 def test_no_start_replaces_a_cancelled_instance(hub):
@@ -44,7 +39,7 @@ def test_no_start_replaces_a_cancelled_instance(hub):
     def parent(ctx, _):
         yield ctx.call_sub_orchestrator(confirmed_order, instance_id="order")
 
-    hub.limit("--orchestration confirmed_order --once yes")
+    hub.rule("--orchestration confirmed_order --once yes")
     hub.compensate(confirmed_order, undo, ["cancel"])
     hub.deploy(parent, confirmed_order, undo)
     hub.start(parent, "first")
@@ -68,7 +63,7 @@ def test_retention_keeps_a_child_while_its_parent_could_start_it_again(hub):
         elif end in ("runs", "waits"):
             yield ctx.wait_for_external_event("never")
 
-    hub.limit("--orchestration payout --once yes")
+    hub.rule("--orchestration payout --once yes")
     hub.deploy(parent, payout)
     for end in ["fails", "runs", "completes", "continues"]:
         hub.start(parent, end, end)

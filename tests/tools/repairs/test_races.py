@@ -7,7 +7,7 @@ from rig import REFUSED, until
 
 
 def test_payment_whose_timer_has_fired_is_not_repeated(hub, sdk):
-    hub.limit("--activity pay --retry-for 1d")
+    hub.rule("--activity pay --retry-for 1d")
     hub.ledger.down.add("pay")
     hub.deploy(timed_payment)
     hub.start(timed_payment, "order")

@@ -8,7 +8,7 @@ from rig import until
 
 @pytest.fixture(autouse=True)
 def outage(hub):
-    hub.limit("--activity * --retry-for 1d")
+    hub.rule("--activity * --retry-for 1d")
     hub.ledger.down |= {"pay", "ship", "refund"}
 
 

@@ -194,7 +194,7 @@ def test_next_round_of_a_loop_can_use_the_id_of_a_stopped_child(hub):
 
 
 def test_deadline_is_no_stop(hub):
-    hub.limit("--orchestration order --deadline 1h")
+    hub.rule("--orchestration order --deadline 1h")
     start_paid_child(hub, stubborn_shop)
     hub.skip("61m")
     hub.await_step("shop", name="report")
@@ -220,7 +220,7 @@ def test_deadline_of_the_parent_does_not_stop_a_failed_child_for_good(hub):
     def market(ctx, _):
         return (yield ctx.call_sub_orchestrator(patient_shop, instance_id="stall"))
 
-    hub.limit("--orchestration patient_shop --deadline 1d")
+    hub.rule("--orchestration patient_shop --deadline 1d")
     hub.ledger.down.add("charge")
     hub.deploy(market, patient_shop, order)
     hub.start(market, "market")

@@ -29,8 +29,7 @@ impl Workload {
         let (hub, grpc) = (sdk.name, |node| cluster.grpc(node));
         let operator = Operator::new(grpc(1), hub);
         operator.text(&format!("hub create {hub}"));
-        operator
-            .text(&format!("hub limit {hub} --activity charge --concurrent {LIMIT} --grace 5s"));
+        operator.text(&format!("hub rule {hub} --activity charge --concurrent {LIMIT} --grace 5s"));
         let mut applications = nodes.map(|node| Application::start(sdk, grpc(node), hub));
         for number in 0..BACKLOGS {
             // An activity lasts longer than an election. So a new leader finds activities that still run.
@@ -154,7 +153,7 @@ async fn restarted_nodes_change_limits_and_schedules_while_another_node_is_down(
     for node in 1..=2 {
         cluster.wait_until_ready(node).await;
         let operator = Operator::new(cluster.grpc(node), "default");
-        operator.text(&format!("hub limit default --activity charge-{node} --concurrent 0"));
+        operator.text(&format!("hub limit default --activity charge-{node} --pause"));
         operator.text(&format!("schedule create daily-{node} --every 1d --start report"));
     }
 }
@@ -167,7 +166,7 @@ async fn a_restored_backup_continues_its_schedules_and_keeps_its_limits() {
     let mut cluster = Cluster::start_with_options(options).await;
     let operator = Operator::new(cluster.grpc(1), "default");
     let mut application = Application::start(&sdk, cluster.grpc(1), "default");
-    operator.text("hub limit default --activity charge --concurrent 2 --grace 1s");
+    operator.text("hub rule default --activity charge --concurrent 2 --grace 1s");
     let first = create_schedule(&operator, "--start other");
     // The backup contains two permits whose activities never end in the restored cluster.
     application.hold();

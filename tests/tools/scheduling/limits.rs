@@ -40,7 +40,7 @@ async fn wait_for_limited(server: &TestServer, kind: &str, count: usize) {
 
 async fn activities_wait_for_their_limit_and_other_work_continues(sdk: Sdk) {
     let (server, operator, mut application) = start(&sdk).await;
-    operator.text("hub limit default --activity char* --concurrent 3");
+    operator.text("hub rule default --activity char* --concurrent 3");
     application.hold();
     // More activities wait than the worker has credits, so they would hold up all other work.
     let ids = ["a", "b", "c", "d", "e"];
@@ -60,7 +60,7 @@ async fn activities_wait_for_their_limit_and_other_work_continues(sdk: Sdk) {
     assert_eq!(operator.json("hub limit default")["limits"][0]["running"], 3);
     assert_eq!(application.charges().len(), 3);
 
-    operator.text("hub limit default --activity char* --concurrent 5");
+    operator.text("hub rule default --activity char* --concurrent 5");
     application.wait_for_charges(5).await;
     application.release();
     ids.iter().for_each(|id| drop(application.result(id)));
@@ -80,7 +80,7 @@ async fn a_limit_of_zero_stops_each_kind_of_work(sdk: Sdk) {
         ("--entity counter", "entity", "count", json!(1)),
     ];
     for (name, kind, orchestration, expected) in cases {
-        operator.text(&format!("hub limit default {name} --concurrent 0"));
+        operator.text(&format!("hub limit default {name} --pause"));
         let before = application.charges().len();
         application.start_instance(orchestration, kind, order.clone(), json!({}));
         wait_for_limited(&server, kind, 1).await;
@@ -89,8 +89,10 @@ async fn a_limit_of_zero_stops_each_kind_of_work(sdk: Sdk) {
         assert_eq!(application.charges().len(), before);
 
         // The entity gets a real limit, so that its permits are tested too.
-        let change = if kind == "entity" { "--concurrent 1" } else { "--lift" };
-        operator.text(&format!("hub limit default {name} {change} --resume"));
+        if kind == "entity" {
+            operator.text(&format!("hub rule default {name} --concurrent 1"));
+        }
+        operator.text(&format!("hub limit default {name} --resume"));
         assert_eq!(application.result(kind), expected);
     }
     application.start_instance("count", "again", json!(null), json!({}));
@@ -99,7 +101,7 @@ async fn a_limit_of_zero_stops_each_kind_of_work(sdk: Sdk) {
 
 async fn a_rate_spreads_the_starts(sdk: Sdk) {
     let (_server, operator, mut application) = start(&sdk).await;
-    operator.text("hub limit default --activity charge --per-second 10");
+    operator.text("hub rule default --activity charge --per-second 10");
     let began = Instant::now();
     for id in ["a", "b", "c"] {
         application.start_instance("charges", id, json!({ "count": 10 }), json!({}));
@@ -118,7 +120,7 @@ async fn a_rate_spreads_the_starts(sdk: Sdk) {
 
 async fn each_value_of_a_tag_has_its_own_limit(sdk: Sdk) {
     let (server, operator, mut application) = start(&sdk).await;
-    operator.text("hub limit default --orchestration charges --per-tag tenant --concurrent 1");
+    operator.text("hub rule default --orchestration charges --per-tag tenant --concurrent 1");
     application.hold();
     for id in ["acme-1", "acme-2", "acme-3", "zeta-1", "zeta-2"] {
         application.start_instance(
@@ -145,7 +147,7 @@ async fn each_value_of_a_tag_has_its_own_limit(sdk: Sdk) {
 async fn an_activity_of_an_ended_orchestration_keeps_its_permit_until_its_result() {
     let mut server = TestServer::start().await;
     let operator = Operator::new(server.addresses.grpc, "default");
-    operator.text("hub limit default --activity charge --concurrent 1 --grace 1h");
+    operator.text("hub rule default --activity charge --concurrent 1 --grace 1h");
     let schedule_charge = async |server: &TestServer, id| {
         let mut worker = Worker::connect(&server.client(), WorkerOptions::default()).await;
         server.client().start(id, "charges", "").await;

@@ -152,7 +152,7 @@ def payouts_outlast_an_outage(folder):
 
 def an_entry_lets_its_errors_reach_the_code():
     for number, entry in enumerate([BY_TYPE, BY_MESSAGE, BY_WRAPPER]):
-        durahub("hub", "limit", "default", "--activity", "pay", "--retry-except", entry)
+        durahub("hub", "rule", "default", "--activity", "pay", "--retry-except", entry)
         for seller, entries in MATCHING_ENTRIES[SDK].items():
             instance = f"{seller}-{number}"
             start(instance, seller)
@@ -162,7 +162,7 @@ def an_entry_lets_its_errors_reach_the_code():
 
 
 def main(folder):
-    durahub("hub", "limit", "default", "--activity", "*", "--retry-for", "1d")
+    durahub("hub", "rule", "default", "--activity", "*", "--retry-for", "1d")
     with worker(folder, OLD_DEPLOY="1"):
         an_old_worker_lacks_the_activity()
     with worker(folder):

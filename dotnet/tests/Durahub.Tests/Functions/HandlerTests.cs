@@ -14,7 +14,7 @@ public sealed class HandlerTests
     public async Task A_refund_gets_the_same_string_or_object_as_its_charge(string app)
     {
         using Node node = await Node.StartAsync("--ephemeral");
-        await node.AskAsync("hub", "handler", "default", "--orchestration", "Scenario", "--on-cancel", "UndoOrder", "--undoes");
+        await node.AskAsync("hub", "rule", "default", "--orchestration", "Scenario", "--on-cancel", "UndoOrder", "--undoes");
         using FunctionsHost host = await FunctionsHost.StartAsync(app, node.ConnectionString());
         await host.BeginAsync("charges", "order", "key-7");
         await host.WaitingAsync("order");

@@ -77,7 +77,7 @@ public sealed class OperationTests(OperationTests.Fixture shared) : IClassFixtur
     [Fact]
     public async Task A_limit_holds_activities_back_and_KEDA_sees_the_running_ones()
     {
-        await Node.AskAsync("hub", "limit", "default", "--activity", "Work", "--concurrent", "2");
+        await Node.AskAsync("hub", "rule", "default", "--activity", "Work", "--concurrent", "2");
         string gate = Path.Combine(Node.Folder, "limited");
         await File.WriteAllTextAsync(gate, "");
         string[] ids = ["limited-1", "limited-2", "limited-3"];

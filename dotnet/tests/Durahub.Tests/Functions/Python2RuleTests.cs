@@ -38,7 +38,7 @@ public sealed class Python2RuleTests
     {
         using var payouts = new Payouts();
         await payouts.Node.RunAsync("--ephemeral");
-        await payouts.LimitAsync(rule, "--retry-for", "1d");
+        await payouts.RuleAsync(rule, "--retry-for", "1d");
         using FunctionsHost host = await FunctionsHost.StartAsync(app, payouts.Node.ConnectionString());
         using var bank = new HttpBank();
         await host.BeginAsync("http", "order", bank.Url);
@@ -91,7 +91,7 @@ public sealed class Python2RuleTests
     public async Task Only_its_exact_name_gives_the_hidden_child_the_rule_once(string rule, string status, int requests)
     {
         using Node node = await Node.StartAsync("--ephemeral");
-        await node.AskAsync("hub", "limit", "default", "--orchestration", rule, "--once", "yes");
+        await node.AskAsync("hub", "rule", "default", "--orchestration", rule, "--once", "yes");
         using FunctionsHost host = await FunctionsHost.StartAsync("python2", node.ConnectionString());
         using var bank = new HttpBank();
         bank.Open();

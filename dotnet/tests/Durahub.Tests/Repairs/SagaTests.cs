@@ -19,7 +19,7 @@ public sealed class SagaTests
     public async Task The_manual_has_the_charges_and_refunds_of_each_accident(string app, string column)
     {
         await using Shop shop = await Shop.StartAsync(app);
-        await shop.AskAsync("hub", "limit", "default", "--activity", "Book", "--retry-for", "1d", "--retry-except", Declined);
+        await shop.AskAsync("hub", "rule", "default", "--activity", "Book", "--retry-for", "1d", "--retry-except", Declined);
         List<(string Accident, string Outcome)> found =
         [
             ("The bank has an outage", await HaveOutageAsync(shop)),
@@ -31,7 +31,7 @@ public sealed class SagaTests
         found.Add(("The refund of such a child fails, and you waive it", await WaiveChildAsync(shop)));
         found.Add(("The app restarts a waived handler", await RestartWaivedHandlerAsync(shop)));
         found.Add(("The app restarts a failed handler and its order with new ids, and you repair the order", await CopyAsync(shop)));
-        await shop.AskAsync("hub", "limit", "default", "--orchestration", "Order", "--once", "yes");
+        await shop.AskAsync("hub", "rule", "default", "--orchestration", "Order", "--once", "yes");
         found.Add(("With `once`, a paid child with a retry policy is cancelled", await CancelChildAsync(shop, "batch-once")));
         bool isRestarted = await shop.TryRestartAsync("plain-outage", withNewId: null);
         found.Add(("With `once`, the app restarts a completed order, without options", isRestarted ? "runs again" : "refused"));

@@ -55,7 +55,7 @@ public sealed class Shop : IAsyncDisposable
     public Task SetHandlerAsync(bool isOn)
     {
         string[] handlers = isOn ? ["--on-cancel=Refund", "--on-failure=Refund", "--undoes"] : ["--on-cancel=off", "--on-failure=off"];
-        return node.AskAsync(["hub", "handler", "default", "--orchestration", "Order", .. handlers]);
+        return node.AskAsync(["hub", "rule", "default", "--orchestration", "Order", .. handlers]);
     }
 
     public Task BeginAsync(string id) => dtfx.BeginAsync("Order", id: id);

@@ -26,11 +26,13 @@ public sealed class Payouts : IDisposable
     {
         var payouts = new Payouts();
         await payouts.Node.RunAsync("--ephemeral");
-        await payouts.LimitAsync("*", "--retry-for", "1d");
+        await payouts.RuleAsync("*", "--retry-for", "1d");
         return payouts;
     }
 
-    public Task LimitAsync(string activity, params string[] options) => Node.AskAsync(["hub", "limit", "default", "--activity", activity, .. options]);
+    public Task LimitAsync(string activity, string flag) => Node.AskAsync("hub", "limit", "default", "--activity", activity, flag);
+
+    public Task RuleAsync(string activity, params string[] options) => Node.AskAsync(["hub", "rule", "default", "--activity", activity, .. options]);
 
     public async Task CheckOutageAsync(Begin begin)
     {
@@ -67,7 +69,7 @@ public sealed class Payouts : IDisposable
         var matching = new List<string>();
         foreach (string entry in new[] { ByType, ByMessage, ByWrapper })
         {
-            await LimitAsync("Pay", "--retry-except", entry);
+            await RuleAsync("Pay", "--retry-except", entry);
             string id = $"{seller}-{entry.Replace(' ', '-')}";
             await begin(id, FileOf(seller));
             if (await FirstOutcomeAsync(id) is var outcome and not "retried")

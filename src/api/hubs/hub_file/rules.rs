@@ -374,9 +374,21 @@ fn flag_text(option: &FileOption, value: &Value) -> String {
     if option.exemption() == Some(&text) { NEVER.to_owned() } else { text }
 }
 
+/// Says so if another option of the same name overrides one that the command has set.
+fn unused_option(entry: Option<&Entry>, typed: &[(&FileOption, &str)]) -> Option<&'static str> {
+    let limit = entry?.limits.get("")?;
+    let sets = |key| typed.iter().any(|(it, text)| it.key == key && !choice::is(text, DEFAULT));
+    let has_timeout = limit.timeout_milliseconds.is_some_and(|it| it != own::Limit::NEVER);
+    if limit.lease().is_some() && has_timeout && (sets("lease") || sets("timeout")) {
+        return Some("the lease has no effect while this name has a timeout");
+    }
+    (sets("grace") && limit.deadline().is_some())
+        .then_some("--grace does not apply to a deadline, whose grace is five minutes")
+}
+
 /// Warns of a probable mistake in a duration, and of a pattern that applies in place of a removed value.
 fn warnings(entries: &Entries, at: &EntryName, typed: &[(&FileOption, &str)]) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(unused_option(entries.get(at), typed).map(str::to_owned));
     for (option, text) in typed {
         if option.shape == Shape::Duration {
             warnings.extend(duration::warning(text));

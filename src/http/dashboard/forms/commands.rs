@@ -4,12 +4,13 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use super::change::Change;
+use super::rule_commands;
+use crate::api::Call;
 use crate::api::actions::{ActionRequest, Argument, FamilyOptions, ResetOptions, arguments_of};
 use crate::api::changes::{
     CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ChangeSettings,
     ControlStep, DeleteEntity, InstanceAction, SignalEntity, StartInstance,
 };
-use crate::api::limit_options::LIMIT_OPTIONS;
 use crate::api::model::{
     Action, ClusterChange, JobRequest, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
 };
@@ -21,9 +22,21 @@ use crate::input::shell::Syntax;
 /// A page does not show a longer command, in bytes.
 const COMMAND_BYTES: usize = 8 << 10;
 
-pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
-    let commands = durahub(page, hub, change)
-        .map(|it| ("Command line", it))
+pub(super) async fn show(page: &Page, hub: &str, change: &Change) -> Markup {
+    let lines = match change {
+        Change::Limit(it) => rule_commands::of_limit(hub, &it.target, &it.change),
+        Change::Handlers(it) => {
+            let stored =
+                page.caller.open(Call::ViewTaskHub, hub).await.and_then(|it| it.handlers());
+            Vec::from_iter(stored.map(|stored| rule_commands::of_handlers(hub, it, &stored)))
+        }
+        _ => Vec::from_iter(durahub(hub, change)),
+    };
+    let finish =
+        |line: CommandLine| line.option("endpoint", [page.grpc_endpoint()]).finish(page.shell);
+    let line = Vec::from_iter(lines.into_iter().map(finish)).join(" && ");
+    let commands = (!line.is_empty())
+        .then_some(("Command line", line))
         .into_iter()
         .chain([("REST API", curl(page, hub, change))]);
     html! {
@@ -44,14 +57,14 @@ pub(super) fn show(page: &Page, hub: &str, change: &Change) -> Markup {
 }
 
 /// The words of a `durahub` command.
-struct CommandLine {
+pub(super) struct CommandLine {
     command: String,
     options: Vec<Argument>,
     arguments: Vec<String>,
 }
 
 impl CommandLine {
-    fn new(command: &str, arguments: &[&str]) -> CommandLine {
+    pub(super) fn new(command: &str, arguments: &[&str]) -> CommandLine {
         CommandLine {
             command: command.to_owned(),
             options: Vec::new(),
@@ -60,7 +73,7 @@ impl CommandLine {
     }
 
     /// Adds an option once for each value.
-    fn option(
+    pub(super) fn option(
         mut self,
         name: &str,
         values: impl IntoIterator<Item = impl ToString>,
@@ -69,7 +82,7 @@ impl CommandLine {
         self
     }
 
-    fn flag(mut self, name: &str, is_set: bool) -> CommandLine {
+    pub(super) fn flag(mut self, name: &str, is_set: bool) -> CommandLine {
         self.options.extend(is_set.then(|| (name.to_owned(), None)));
         self
     }
@@ -94,8 +107,8 @@ impl CommandLine {
     }
 }
 
-/// Returns `None` if the command line cannot make this change.
-fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
+/// Returns `None` if the command line cannot make this change, or if [`rule_commands`] has its commands.
+fn durahub(hub: &str, change: &Change) -> Option<CommandLine> {
     let in_hub = |command: &str, arguments: &[&str]| {
         CommandLine::new(command, arguments).option("task-hub", [hub])
     };
@@ -167,11 +180,6 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
                     .flag("at-once", period.at_once),
             }
         }
-        Change::Handlers(it) => CommandLine::new("hub handler", &[hub])
-            .option("orchestration", [&it.orchestration])
-            .option("on-cancel", &it.on_cancel)
-            .option("on-failure", &it.on_failure)
-            .option("undoes", it.undoes.map(|undoes| if undoes { "yes" } else { "no" })),
         Change::Waive(it) => in_hub("instance waive", &[&it.id]),
         Change::Resend(it) => CommandLine::new("hub resend", &[hub]).option("activity", [&it.name]),
         Change::CreateHub(_) => CommandLine::new("hub create", &[hub]),
@@ -187,26 +195,6 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             "cluster transfer-leader",
             &[&partition.to_string(), &node.to_string()],
         ),
-        Change::Limit(ChangeLimit { target, change }) => {
-            let line = CommandLine::new("hub limit", &[hub])
-                .option(target.kind(), [target.name()])
-                .option("per-tag", target.per_tag());
-            let or_off = |value: Option<String>| [value.unwrap_or_else(|| "off".to_owned())];
-            match change {
-                // The form refuses this, but the command would lift the limit.
-                LimitChange::Set(it) if !it.is_set() => return None,
-                LimitChange::Set(it) | LimitChange::SetPaused(it) => {
-                    let limit = it.of(Default::default());
-                    let line = line.flag("pause", matches!(change, LimitChange::SetPaused(_)));
-                    LIMIT_OPTIONS
-                        .iter()
-                        .fold(line, |line, it| line.option(it.name, or_off((it.get)(&limit))))
-                }
-                LimitChange::Pause => line.flag("pause", true),
-                LimitChange::Resume => line.flag("resume", true),
-                LimitChange::Lift => line.flag("lift", true),
-            }
-        }
         Change::CreateJob(job) => {
             let has_json = matches!(job.action, Action::Raise | Action::Terminate);
             let arguments = [job.action.name(), &job.q];
@@ -223,9 +211,9 @@ fn durahub(page: &Page, hub: &str, change: &Change) -> Option<String> {
             in_hub("entity delete", &[id]).flag("waiting", *waiting)
         }
         // The SDKs' schedules are entities, and the names of their operations differ between the SDKs.
-        Change::Schedule(_) => return None,
+        Change::Schedule(_) | Change::Limit(_) | Change::Handlers(_) => return None,
     };
-    Some(line.option("endpoint", [page.grpc_endpoint()]).finish(page.shell))
+    Some(line)
 }
 
 fn job_verb(state: JobState) -> &'static str {

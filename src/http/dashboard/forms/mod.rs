@@ -17,6 +17,7 @@ mod limit;
 mod preview;
 mod refusal;
 mod repair;
+mod rule_commands;
 mod schedule;
 mod step;
 
@@ -93,7 +94,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
         let change = requested_change(&page, name, &values).await;
         let preview = html! {
             (hints::show(&page, &change, &values).await)
-            @if let Ok(change) = &change { (commands::show(&page, &hub, change)) }
+            @if let Ok(change) = &change { (commands::show(&page, &hub, change).await) }
         };
         return Ok(Reply::Raw(frame::fragment(StatusCode::OK, preview)));
     }
@@ -156,7 +157,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
             }
             details {
                 summary { "The same from a terminal" }
-                div #commands { (commands::show(&page, &hub, &change)) }
+                div #commands { (commands::show(&page, &hub, &change).await) }
             }
         }
     };

@@ -16,8 +16,7 @@ use crate::input::duration;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let (limits, may_change) = (hub.limits().await?, page.may(Call::SetLimit));
-    let handlers =
-        Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
+    let handlers = hub.handlers()?;
     let mut notes: Vec<_> = limits.iter().filter_map(|it| it.warning.clone()).collect();
     // The form of a limit leads here.
     if let uncounted @ 1.. = page.query.number::<u64>("uncounted")? {

@@ -156,13 +156,13 @@ async fn each_form_has_a_case() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_form_keeps_what_has_changed_since_it_was_opened() {
     let server = TestServer::start().await;
-    let (limit, handler) = ("limit default --activity pay", "handler default --orchestration a");
+    let (limit, handler) = ("rule default --activity pay", "rule default --orchestration a");
     for (form, input, command, [first, meanwhile, edit]) in [
         (
             "limit-set?name=pay",
             "concurrent=3",
             limit,
-            ["--concurrent 5", "--pause --timeout 2m", "--concurrent 3"],
+            ["--concurrent 5", "--timeout 2m", "--concurrent 3"],
         ),
         (
             "handler?name=a",
@@ -184,6 +184,7 @@ async fn a_form_keeps_what_has_changed_since_it_was_opened() {
         let path = format!("/hubs/default/{form}");
         let body = fill(&server, &path, input).await;
         change(meanwhile).await;
+        line(&server, "hub limit default --activity pay --pause").await.code(0);
         assert_eq!(request(&server, "POST", &path, body).await.0, 302);
         let after_form = state().await;
         change(&format!("{meanwhile} {edit}")).await;

@@ -86,14 +86,15 @@ async fn a_file_says_the_same_as_the_commands() {
     for words in [
         "create",
         "set --unawaited-activities drop",
-        "retention --failed off --terminated 1d --entity chat --idle 30d",
-        "limit --orchestration import-* --per-tag tenant --concurrent 1",
-        "limit --orchestration import-* --deadline never",
-        "handler --orchestration import-* --on-cancel Undo --undoes",
-        "handler --orchestration import-* --on-failure tell --undoes=no",
-        "limit --activity mail --per-second 0.5 --lease 2m",
-        "limit --activity mail --per-tag to --concurrent 2 --grace 1m",
-        "limit --entity chat --batch 1",
+        "retention --failed off --terminated 1d",
+        "rule --entity chat --idle 30d",
+        "rule --orchestration import-* --per-tag tenant --concurrent 1",
+        "rule --orchestration import-* --deadline never",
+        "rule --orchestration import-* --on-cancel Undo --undoes",
+        "rule --orchestration import-* --on-failure tell --undoes=no",
+        "rule --activity mail --per-second 0.5 --lease 2m",
+        "rule --activity mail --per-tag to --concurrent 2 --grace 1m",
+        "rule --entity chat --batch 1",
     ] {
         read(&server, &format!("hub {words}")).await;
     }
@@ -230,8 +231,8 @@ async fn the_environment_names_a_task_hub_only_where_that_is_safe() {
     let in_shop = async |words: &[&str]| {
         finish(command(&server, words).env("DURAHUB_TASK_HUB", "shop")).await
     };
-    assert!(in_shop(&["hub", "handler"]).await.code(0).out.contains("undo_order"));
-    assert!(!in_shop(&["hub", "handler", "default"]).await.code(0).out.contains("undo_order"));
+    assert!(in_shop(&["hub", "rule"]).await.code(0).out.contains("undo_order"));
+    assert!(!in_shop(&["hub", "rule", "default"]).await.code(0).out.contains("undo_order"));
     in_shop(&["hub", "delete", "--yes"]).await.code(2);
     in_shop(&["hub", "create", "--recreate", "--yes"]).await.code(2);
     let other = save("task_hub = 'live'");

@@ -23,12 +23,16 @@ use super::{line, rest};
 
 async fn with_rule(options: &str) -> TestServer {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
-    limit(&server, &format!("* {options}")).await;
+    rule(&server, &format!("* {options}")).await;
     server
 }
 
 async fn limit(server: &TestServer, words: &str) {
     line(server, &format!("hub limit default --activity {words}")).await.code(0);
+}
+
+async fn rule(server: &TestServer, words: &str) {
+    line(server, &format!("hub rule default --activity {words}")).await.code(0);
 }
 
 fn outage() -> TaskFailureDetails {
@@ -102,7 +106,7 @@ async fn two_hundred_payouts_outlast_an_outage_of_four_hours() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn the_count_survives_a_restart_and_a_repeated_failure_counts_once() {
     let mut server = TestServer::start().await;
-    limit(&server, "pay --retry-for forever").await;
+    rule(&server, "pay --retry-for forever").await;
     let (_, mut worker) = server.client_and_worker().await;
     let first = begin_payment(&server, &mut worker, "a").await;
     for _ in 0..2 {
@@ -135,7 +139,7 @@ async fn the_count_survives_a_restart_and_a_repeated_failure_counts_once() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn some_errors_reach_the_code_at_once() {
     let server = with_rule("--retry-for 1d").await;
-    limit(&server, "pay --retry-except CardDeclined").await;
+    rule(&server, "pay --retry-except CardDeclined").await;
     let (_, mut worker) = server.client_and_worker().await;
     let marked = |name| TaskFailureDetails { is_non_retriable: true, ..failure(name, "") };
     for error in [failure("Error", "CardDeclined: 51"), marked("BadInput")] {
@@ -154,7 +158,7 @@ async fn some_errors_reach_the_code_at_once() {
     let attempt = begin_payment(&server, &mut worker, "b").await;
     worker.fail_activity(&attempt, outage()).await;
     let attempt = worker.next_activity().await;
-    limit(&server, "pay --retry-for never").await;
+    rule(&server, "pay --retry-for never").await;
     worker.fail_activity(&attempt, outage()).await;
     assert_eq!(error_in_next_turn(&mut worker, "b").await, "ConnectionError");
 }
@@ -196,7 +200,7 @@ async fn no_worker_gets_an_attempt_that_was_waiting_when_a_timer_fired() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_cancel_waits_for_no_attempt_and_its_handler_learns_of_the_step() {
     let server = with_rule("--retry-for 1d").await;
-    line(&server, "hub handler default --orchestration Order --on-cancel undo --undoes=no")
+    line(&server, "hub rule default --orchestration Order --on-cancel undo --undoes=no")
         .await
         .code(0);
     let (_, mut worker) = server.client_and_worker().await;
@@ -288,7 +292,7 @@ async fn a_worker_gets_no_fourth_attempt_while_three_runs_hang() {
 
     // A late result does not count, but its thread is free.
     worker.complete_activity(&hanging[0], "late").await;
-    limit(&server, "* --timeout off").await;
+    rule(&server, "* --timeout default").await;
     line(&server, "hub resend default --activity pay --idempotent").await.code(0);
     let attempt = next_payment(&mut worker).await;
     worker.complete_activity(&attempt, "paid").await;

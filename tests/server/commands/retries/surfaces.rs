@@ -57,17 +57,17 @@ async fn the_file_the_flags_and_rest_have_the_same_rule() {
     );
     assert!(line(&server, "hub limit default").await.out.contains("no credit, sorry"));
     assert!(page(&server, "limits").await.contains("retried forever"));
-    let typed = ["hub", "limit", "default", "--activity", "pay", "--retry-except", "A, B"];
+    let typed = ["hub", "rule", "default", "--activity", "pay", "--retry-except", "A, B"];
     run(&server, &typed).await.code(0);
     assert_eq!(
         rest(&server, "/limits").await["items"][1]["settings"]["retryExcept"],
         json!(["A", "B"])
     );
-    line(&server, "hub limit default --activity pay --retry-for off")
+    line(&server, "hub rule default --activity pay --retry-for default")
         .await
         .code(0)
         .says("--retry-for never");
-    line(&server, "hub limit default --activity * --lift")
+    line(&server, "hub rule default --activity * --retry-for default")
         .await
         .code(0)
         .says("retry_except has no effect");
@@ -76,14 +76,14 @@ async fn the_file_the_flags_and_rest_have_the_same_rule() {
 #[tokio::test]
 async fn a_wrong_rule_gets_its_remedy() {
     let server = TestServer::start_with_args(&["--ephemeral"]).await;
-    line(&server, "hub limit default --activity a --retry-for soon").await.code(2).says("forever");
+    line(&server, "hub rule default --activity a --retry-for soon").await.code(2).says("forever");
     for (words, remedy) in [
         ("--activity a --retry-for 0s", "one second to ten years"),
-        ("--orchestration a --retry-for 1d", "only activities"),
-        ("--activity a --per-tag t --retry-except A", "without perTag"),
+        ("--orchestration a --retry-for 1d", "orchestrations have no such option"),
+        ("--activity a --per-tag t --retry-except A", "without --per-tag"),
         (r#"--activity a --retry-except [""]"#, "would match every error"),
     ] {
-        line(&server, &format!("hub limit default {words}")).await.code(4).says(remedy);
+        line(&server, &format!("hub rule default {words}")).await.code(2).says(remedy);
     }
     hub(&server, "apply", &FILE.replace("CardDeclined", "")).await.code(2).says("every error");
     let put = Request::new("PUT /limits/activity/a", json!({ "retryForMilliseconds": -2 }));

@@ -224,7 +224,7 @@ def main():
     start("worker", *WORKER, GRPC[victim % 3 + 1])
     until("the worker starts", lambda: "started\n" in log("worker"))
     rule = ["--on-cancel=undo_order", "--on-failure=undo_order", "--undoes"]
-    durahub("hub", "handler", "default", "--orchestration=payout", *rule)
+    durahub("hub", "rule", "default", "--orchestration=payout", *rule)
 
     the_run_meets_an_outage()
     one_command_repairs_the_outage_although_its_node_is_killed(nodes, victim)

@@ -7,7 +7,6 @@ use tonic::Status;
 
 use super::{badges, chart_of_runs, error, footnote};
 use crate::api::Call;
-use crate::api::handlers::Handlers;
 use crate::api::model::{HubView, ItemKind, NameHealth, RunPoint};
 use crate::http::dashboard::links::{Link, Links, Section};
 use crate::http::dashboard::page::{Page, PageResult};
@@ -159,8 +158,7 @@ fn causes(links: &Links, it: &NameHealth) -> Markup {
 async fn rules(page: &Page, hub: &HubView, it: &NameHealth) -> Result<Markup, Status> {
     let mut limits = hub.limits().await?;
     limits.retain(|limit| limit.kind == it.kind.limit_name() && it.matches(&limit.name));
-    let mut handlers =
-        Handlers::list(hub.settings()?.settings.into_iter().map(|(name, it)| (name, it.value)));
+    let mut handlers = hub.handlers()?;
     handlers.retain(|rule| it.kind == ItemKind::Orchestrator && it.matches(&rule.orchestration));
     let add =
         page.links.page("limit-set").with("kind", it.kind.limit_name()).with("name", &it.name);

@@ -14,7 +14,7 @@ public class RetryTests
         string output = "";
         using var attempts = new SemaphoreSlim(0);
         await using var server = await DurahubServer.StartAsync(new() { SkipTime = TimeSkipping.Always, Output = it => output += it });
-        await server.RunAsync("hub", "limit", server.TaskHub, "--activity=pay", "--retry-for=forever");
+        await server.RunAsync("hub", "rule", server.TaskHub, "--activity=pay", "--retry-for=forever");
         var builder = Host.CreateEmptyApplicationBuilder(null);
         builder.Services.AddDurableTaskClient(it => it.UseGrpc(server.Endpoint));
         builder.Services.AddDurableTaskWorker(it => it.UseGrpc(server.Endpoint).AddTasks(tasks =>
