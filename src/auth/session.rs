@@ -33,6 +33,7 @@ pub(super) struct Session {
     pub(super) expires: i64,
 }
 
+/// A secret can be a text or random bytes. Only a text loses its line end.
 pub(super) fn read_key(path: &Path) -> Result<hmac::Key, String> {
     match std::fs::read(path)
         .map(|bytes| file::decode(&bytes).map_or(bytes, |text| text.trim().into()))

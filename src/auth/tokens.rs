@@ -8,6 +8,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
@@ -51,19 +52,7 @@ pub(crate) fn hash(token: &[u8]) -> TokenHash {
 }
 
 fn from_hex(text: &str) -> Option<TokenHash> {
-    let digits = text.as_bytes();
-    let mut hash = TokenHash::default();
-    if digits.len() != 2 * hash.len() {
-        return None;
-    }
-    for (byte, pair) in hash.iter_mut().zip(digits.chunks(2)) {
-        *byte = u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()?;
-    }
-    Some(hash)
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 /// Creates a random token. Returns the token and its SHA-256 for the tokens file.
@@ -74,7 +63,7 @@ pub fn new_token() -> Result<(String, String), ring::error::Unspecified> {
     let mut random = [0; 32];
     ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut random)?;
     let token = format!("durahub_{}", URL_SAFE_NO_PAD.encode(random));
-    let hash = to_hex(&hash(token.as_bytes()));
+    let hash = HEXLOWER.encode(&hash(token.as_bytes()));
     Ok((token, hash))
 }
 
@@ -136,7 +125,7 @@ mod tests {
         let ((token, sha256), other) = (new_token().unwrap(), new_token().unwrap());
         assert_ne!(token, other.0);
         assert_eq!(from_hex(&sha256), Some(hash(token.as_bytes())));
-        assert_eq!(to_hex(&hash(b"abc"))[..16], *"ba7816bf8f01cfea");
+        assert_eq!(HEXLOWER.encode(&hash(b"abc"))[..16], *"ba7816bf8f01cfea");
     }
 
     #[test]

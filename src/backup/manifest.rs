@@ -3,7 +3,7 @@
 //! Every later version must be able to read these formats.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use durahub_proto::peer::BackupHeader;
 use prost_types::Timestamp;
@@ -257,10 +257,7 @@ impl Checksums {
 }
 
 pub(super) fn hex(digest: Digest) -> String {
-    digest.as_ref().iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    data_encoding::HEXLOWER.encode(digest.as_ref())
 }
 
 #[cfg(test)]

@@ -11,10 +11,10 @@ use tonic::{Code, Status};
 use super::connect::{MAX_MESSAGE, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::{Input, Reconnect};
-use super::values::parse_duration;
 use super::{json, output};
 use crate::api::model::{CallStatus, EntityCall};
 use crate::clock;
+use crate::input::duration;
 use crate::input::shell::quote;
 
 /// Time that the server has for its answer after the end of `--timeout`.
@@ -32,7 +32,7 @@ pub(super) struct CallArgs {
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
     /// Time limit for the wait, such as 30s or 5m. The operation still runs after this time. Default: no limit.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     timeout: Option<Duration>,
 }
 

@@ -48,7 +48,7 @@ async fn compact(client: &mut AdminClient, node: u64) -> Result<String, AdminErr
         return Err(AdminError::Refused(text));
     }
     let [before, after, rows] =
-        [before.store_bytes, after.store_bytes, after.row_bytes].map(output::mebibytes);
+        [before.store_bytes, after.store_bytes, after.row_bytes].map(output::size);
     Ok(format!(
         "node {node}: the files had {before}, and now have {after}; the live rows have {rows}\n"
     ))

@@ -14,6 +14,7 @@ use super::values::{Period, parse_future_time, parse_period, parse_time};
 use super::{call, confirm, json, output};
 use crate::api::model::EntityDetails;
 use crate::clock;
+use crate::engine::time::timestamp;
 
 /// Maximum number of entities that the command requests in one page.
 const PAGE_MAX: usize = 1000;
@@ -374,5 +375,5 @@ async fn locks(server: &ServerArgs, hub: &str, prefix: String) -> anyhow::Result
 /// Returns the time at which an orchestration got a lock or began to wait for it. `None` if the server does not know
 /// the time.
 fn since(party: &own::LockParty) -> Option<Timestamp> {
-    (party.since != 0).then(|| output::nanos_to_timestamp(party.since))
+    (party.since != 0).then(|| timestamp(party.since))
 }

@@ -13,6 +13,7 @@ use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
 use super::{confirm, freeze, hub_file, hub_health, limit, output, resend, rule};
 use crate::api::hubs::hub_file::json_schema;
+use crate::engine::time::timestamp;
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
@@ -260,10 +261,6 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
             let name = flag.select(&args.server, name)?;
             let mut hub = find(&args.server, &name).await?;
             if !values.is_empty() {
-                values
-                    .values()
-                    .filter_map(|it| duration::warning(it))
-                    .for_each(|it| output::note(&it));
                 if !yes {
                     confirm_settings(&args.server, &name, values.clone()).await?;
                 }
@@ -361,7 +358,6 @@ fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
 
 /// Parses the value of `--completed`, `--failed` or `--terminated`.
 fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
-    duration::warning(text).inspect(|warning| output::note(warning));
     retention::parse_retention(text).map(|milliseconds| own::KeepFor { milliseconds })
 }
 
@@ -415,7 +411,7 @@ fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
             };
             kept + if time.configured { " (default)" } else { "" }
         });
-        let created = output::time(Some(&output::nanos_to_timestamp(hub.created)));
+        let created = output::time(Some(&timestamp(hub.created)));
         [hub.name.clone(), created, completed, failed, terminated]
     }))
 }
@@ -429,7 +425,7 @@ fn hub_json(hub: &own::TaskHub) -> Value {
     json!({
         "settings": Value::from_iter(hub.settings.iter().map(setting)),
         "name": hub.name,
-        "createdAt": output::nanos_to_timestamp(hub.created).to_string(),
+        "createdAt": timestamp(hub.created).to_string(),
         "retention": { "completed": completed, "failed": failed, "terminated": terminated },
     })
 }

@@ -13,9 +13,9 @@ use tonic::{Code, Response, Status};
 use super::connect::{Connection, MAX_MESSAGE, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
-use super::values::parse_duration;
 use super::{confirm, json, output};
 use crate::api::hubs::hub_file::{Report, check_hub_name, task_hub_in};
+use crate::input::duration;
 use crate::input::file;
 use crate::telemetry::logs;
 
@@ -41,7 +41,7 @@ pub(super) struct ApplyArgs {
     #[arg(long)]
     yes: bool,
     /// Keep trying for this time while the server is starting or being upgraded.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     wait: Option<Duration>,
 }
 

@@ -124,12 +124,6 @@ pub(crate) fn age(time: Option<&Timestamp>) -> String {
     time.map_or_else(|| "-".to_owned(), age)
 }
 
-/// Converts a time in nanoseconds since 1970.
-pub(crate) fn nanos_to_timestamp(nanos: i64) -> Timestamp {
-    let (seconds, nanos) = (nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000));
-    Timestamp { seconds, nanos: nanos as i32 }
-}
-
 /// Formats a list of instances as a table. It has a column for errors only if an instance has one.
 pub(crate) fn instances(instances: &[Instance]) -> String {
     let head = ["INSTANCE", "NAME", "STATUS", "AGE", "CREATED", "UPDATED"];
@@ -347,8 +341,8 @@ pub(super) fn failure_json(failure: &Failure) -> Value {
 }
 
 /// Formats a size such as `1.5 MiB`.
-pub(super) fn mebibytes(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+pub(super) fn size(bytes: u64) -> String {
+    bytesize::ByteSize(bytes).to_string()
 }
 
 #[cfg(test)]

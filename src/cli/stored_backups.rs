@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::connect::Output;
-use super::output::{self, mebibytes, print};
+use super::output::{self, print};
 use crate::backup::{
     Inventory, Location, Period, StoredBackup, format_millis, format_time, periods,
 };
@@ -81,7 +81,7 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
             let partitions = number("partitions", |count| count.to_string());
             let is_encrypted = backup["encryptedFor"].as_array().map(|keys| !keys.is_empty());
             let encrypted = is_encrypted.map_or("-", |is| if is { "yes" } else { "no" }).to_owned();
-            [text("backup"), text("state"), number("bytes", mebibytes), partitions, encrypted]
+            [text("backup"), text("state"), number("bytes", output::size), partitions, encrypted]
         },
     ))?;
     if periods.is_empty() {
@@ -92,7 +92,7 @@ pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<
             output::escape_controls(&period.chain.directory.to_string()),
             format_millis(period.first_millis),
             format_millis(period.last_millis),
-            mebibytes(period.bytes()),
+            output::size(period.bytes()),
         ]
     });
     print(&format!("\n{table}"))
@@ -114,7 +114,7 @@ fn with_period(backup: &StoredBackup, periods: &[Period]) -> Value {
 }
 
 pub(super) fn describe(backup: &StoredBackup) -> String {
-    let (time, size) = (format_time(backup.manifest.time), mebibytes(backup.manifest.bytes));
+    let (time, size) = (format_time(backup.manifest.time), output::size(backup.manifest.bytes));
     let encrypted = if backup.manifest.is_encrypted() { ", encrypted" } else { "" };
     format!("the backup {} (state of {time}, {size}{encrypted})", backup.directory)
 }

@@ -10,6 +10,8 @@ use serde_json::json;
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure};
 use super::output;
+use crate::engine::time::timestamp;
+use crate::input::duration;
 
 /// Arguments of `durahub time`.
 #[derive(Args, Debug)]
@@ -29,7 +31,7 @@ enum TimeCommand {
     /// such stops, the clock jumps to the end.
     Advance {
         /// Time to skip, such as 2h or 30d.
-        #[arg(value_parser = super::values::parse_duration)]
+        #[arg(value_parser = duration::parse)]
         duration: Duration,
     },
 }
@@ -41,7 +43,7 @@ pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
         AdvanceTimeRequest { milliseconds: duration.as_millis().try_into().unwrap_or(u64::MAX) };
     let mut rpc = TimeServiceClient::new(args.server.connect(None).await?);
     let answer = rpc.advance_time(request).await.map_err(Failure::from)?.into_inner();
-    let now = output::time(Some(&output::nanos_to_timestamp(answer.now)));
+    let now = output::time(Some(&timestamp(answer.now)));
     let warning = answer.has_left_work_running.then_some(
         "work was still running after two seconds, so the clock has moved on without it, and its later timers have not fired; \
          wait for that work before you move the clock; a held instance counts as such work",

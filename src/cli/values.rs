@@ -1,12 +1,11 @@
 //! Lets clap read the values of flags with the readers of [`crate::input`], and prints their warnings.
 
-use std::time::Duration;
-
 use clap::{Arg, Command};
 use prost_types::Timestamp;
 
-use super::output::{self, nanos_to_timestamp};
+use super::output;
 use crate::clock;
+use crate::engine::time::timestamp;
 use crate::input::shell::Syntax;
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::{key_and_value, quote, words};
@@ -29,24 +28,15 @@ pub(super) fn with_common_rules(command: Command) -> Command {
     command.mut_args(with_rules).mut_subcommands(with_common_rules)
 }
 
-pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    duration::warning(text).inspect(|warning| output::note(warning));
-    duration::parse(text)
-}
-
 /// Lets an option of an action read its value as all options of the command line do.
 pub(super) fn add_parser(option: clap::Arg) -> clap::Arg {
     match option.get_value_names() {
         Some([name]) if name == "JSON" => option.value_parser(parse_json),
         Some([name]) if name == "DURATION" => {
-            option.value_parser(|text: &str| parse_duration(text).map(duration::milliseconds))
+            option.value_parser(|text: &str| duration::parse(text).map(duration::milliseconds))
         }
         _ => option,
     }
-}
-
-pub(super) fn parse_seconds(text: &str) -> Result<u32, &'static str> {
-    parse_duration(text).and_then(|_| duration::parse_seconds(text))
 }
 
 /// A time, or a whole day. Both ends belong to it.
@@ -57,15 +47,13 @@ pub(super) struct Period {
 }
 
 fn read_period(text: &str, direction: Direction) -> Result<Period, &'static str> {
-    time::warning(text).inspect(|warning| output::note(warning));
     let period = TimeReader::utc(clock::now()).period(text, direction)?;
     let last = period.end.saturating_sub(1).max(period.start);
-    Ok(Period { first: nanos_to_timestamp(period.start), last: nanos_to_timestamp(last) })
+    Ok(Period { first: timestamp(period.start), last: timestamp(last) })
 }
 
 /// Like [`parse_time`], in nanoseconds since the Unix epoch.
 pub(super) fn parse_nanos(text: &str) -> Result<i64, &'static str> {
-    time::warning(text).inspect(|warning| output::note(warning));
     TimeReader::utc(clock::now()).time(text, Direction::Past)
 }
 
@@ -104,7 +92,7 @@ impl Boundary {
         if let Some((meant, what)) =
             time::meant_boundary(&self.text, is_end, zone_name, clock::now())
         {
-            let (text, time, meant) = (&self.text, self.time, nanos_to_timestamp(meant));
+            let (text, time, meant) = (&self.text, self.time, timestamp(meant));
             output::note(&format!(
                 "{flag} {text} means {time}; {what} in {zone_name}, write {flag} {meant}"
             ));

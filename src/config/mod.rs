@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use toml::Value;
 
 use crate::input::choice::most_similar;
-use crate::input::{age_key, duration, file};
+use crate::input::{age_key, file};
 use declare::Setting;
 pub use flags::{Flags, UnlistedFlags};
 pub(crate) use ports::PEER_CHOICES;
@@ -82,11 +82,6 @@ impl Config {
                 .or_else(from_file);
             let Some((value, origin)) = winner else { continue };
             let text = value.as_str().unwrap_or_default().trim();
-            if setting.placeholder == "TIME"
-                && let Some(warning) = duration::warning(text)
-            {
-                warnings.push(format!("{}: {warning}", setting.key));
-            }
             if setting.key == "tracing.resource_attributes" {
                 origin_of_attributes.clone_from(&origin);
             }

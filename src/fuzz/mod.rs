@@ -57,7 +57,7 @@ pub fn backup_files(input: &[u8]) {
     // The input is also a part of the file with the checksums.
     let mut checksums = [rest, b"\n"].concat();
     for (name, content) in files {
-        let hash = token_file::hash(content).map(|byte| format!("{byte:02x}")).concat();
+        let hash = data_encoding::HEXLOWER.encode(&token_file::hash(content));
         checksums.extend(format!("{hash}  {name}\n").bytes());
     }
     let directory = directory_with(&[files[0], files[1], ("SHA256SUMS", &checksums)]);

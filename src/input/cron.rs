@@ -1,6 +1,6 @@
 //! Cron expressions and time zones in the dialects of crontab, Kubernetes, Azure Functions and Windows.
 //!
-//! A stored schedule has only five fields and an IANA zone, so that nodes of older versions can run it.
+//! Each replica must compute the same times for ever. So a stored schedule has one strict dialect: five fields and an IANA zone.
 
 use std::time::Duration;
 
@@ -215,7 +215,7 @@ pub(crate) fn warnings(spec: &ScheduleSpec) -> Vec<String> {
     for seconds in spec.every_seconds.iter().map(|it| u64::from(*it)) {
         if seconds > 0 && seconds % duration::MONTH == 0 {
             warnings.push(format!(
-                "the schedule runs every {}, because M means months of 30.44 days and m means minutes; for the first of each month, use the cron expression @monthly",
+                "the schedule runs every {}, because a month counts as 30.44 days; for the first of each month, use the cron expression @monthly",
                 duration::format(Duration::from_secs(seconds))
             ));
         }
@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn a_warning_says_when_a_surprising_schedule_runs() {
         let months = ScheduleSpec {
-            every_seconds: vec![duration::parse_seconds("5M").unwrap()],
+            every_seconds: vec![duration::parse_seconds("5mo").unwrap()],
             ..Default::default()
         };
         for (spec, part) in [
@@ -295,7 +295,7 @@ mod tests {
                 "and also on each weekday mon; for the days that match both, write +mon",
             ),
             (spec("0 0 1-7 * */7", ""), "and also on each weekday */7"),
-            (months, "runs every 152d 4h 48m, because M means months"),
+            (months, "runs every 152d 4h 48m, because a month counts as 30.44 days"),
         ] {
             assert!(warnings(&spec).concat().contains(part), "{:?}", warnings(&spec));
         }

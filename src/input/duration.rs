@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 const DAY: u64 = 86_400;
 /// Seconds of the month and of the year that a duration can contain.
 pub(super) const MONTH: u64 = 2_630_016;
@@ -10,17 +12,39 @@ const YEAR: u64 = 31_557_600;
 /// The remedy for a text that is no duration.
 pub(crate) const FORMS: &str = "write a duration with its unit, such as 30s, 10m, 12h or 7d";
 
+/// Upper and lower case mean the same here, but some tools write `M` for a month. A retention must not become a minute.
+pub(crate) const AMBIGUOUS: &str =
+    "has the unit M, which can mean months or minutes; write mo or m";
+
 pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
-    let text = with_plain_units(super::bare(text)).ok_or(FORMS)?;
-    // humantime 2.4 panics if the parts add up to exactly 2^64 seconds. A text within these limits cannot reach that sum.
-    let is_long = |(number, unit): (&str, &str)| {
-        let digits = number.bytes().take_while(|byte| *byte != b'.').filter(u8::is_ascii_digit);
-        digits.count() > if unit.ends_with('s') && unit.len() == 2 { 18 } else { 10 }
-    };
-    if text.len() > 100 || parts(&text).any(is_long) {
-        return Err("the duration is too long; use a smaller number");
+    parse_or(text, FORMS)
+}
+
+/// Like [`parse`], for a field that has further forms. `forms` is its remedy for a text that is no duration.
+pub(crate) fn parse_or(text: &str, forms: &'static str) -> Result<Duration, &'static str> {
+    let text = super::bare(text);
+    let duration = read(&text.to_lowercase()).ok_or(forms)?;
+    let mut units = text.split(|it: char| !it.is_alphabetic());
+    if !text.starts_with(['P', 'p']) && units.any(|it| it == "M") {
+        return Err(AMBIGUOUS);
     }
-    humantime::parse_duration(&text).map_err(|_| FORMS)
+    Ok(duration)
+}
+
+fn read(text: &str) -> Option<Duration> {
+    // The library would read `1,000s` as one second.
+    if text.contains(',') {
+        return None;
+    }
+    let span: Span = match text.split_once('.') {
+        // .NET writes the days before a dot.
+        Some((days, time)) if time.contains(':') => format!("{days}d {time}").parse().ok()?,
+        _ => text.parse().ok()?,
+    };
+    let years = YEAR * u64::try_from(span.get_years()).ok()?;
+    let months = MONTH * u64::try_from(span.get_months()).ok()?;
+    let rest = span.years(0).months(0).to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    Some(Duration::from_secs(years + months) + Duration::try_from(rest).ok()?)
 }
 
 /// Like [`parse`], for settings that have no fractions of a second.
@@ -28,15 +52,6 @@ pub(crate) fn parse_seconds(text: &str) -> Result<u32, &'static str> {
     let duration = Some(parse(text)?).filter(|it| it.subsec_nanos() == 0);
     let seconds = duration.and_then(|it| it.as_secs().try_into().ok());
     seconds.ok_or("write a duration in whole seconds, from 0s to 100years")
-}
-
-/// Returns a warning if a valid duration contains the unit `M`, with which people often mean minutes.
-pub(crate) fn warning(text: &str) -> Option<String> {
-    let (text, duration) = (super::bare(text), parse(text).ok()?);
-    parts(&with_plain_units(text)?).any(|(_, unit)| unit == "M").then(|| {
-        let days = duration.as_secs() / DAY;
-        format!("{text} is about {days} days, because M means months and m means minutes")
-    })
 }
 
 /// Formats a duration so that [`parse`] reads it: `90d` or `1h 30m`.
@@ -49,40 +64,6 @@ pub(crate) fn format(duration: Duration) -> String {
         _ if seconds % YEAR == 0 => humantime::format_duration(duration).to_string(),
         _ => format!("{days}d {}", humantime::format_duration(rest)),
     }
-}
-
-/// Splits a text into numbers, each with the letters that follow it.
-fn parts(mut text: &str) -> impl Iterator<Item = (&str, &str)> {
-    std::iter::from_fn(move || {
-        let (number, rest) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-        let unit;
-        (unit, text) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
-        (!number.is_empty() || !unit.is_empty()).then_some((number, unit))
-    })
-}
-
-/// Rewrites a duration in the units of humantime.
-fn with_plain_units(text: &str) -> Option<String> {
-    if let Some(iso) = text.strip_prefix(['P', 'p']) {
-        let iso = iso.to_lowercase();
-        let (date, time) = iso.split_once('t').unwrap_or((&iso, ""));
-        let has_only = |text, units: &[&str]| parts(text).all(|(_, unit)| units.contains(&unit));
-        let is_valid = has_only(date, &["y", "m", "w", "d"]) && has_only(time, &["h", "m", "s"]);
-        return is_valid.then(|| date.replace('m', "M") + time);
-    }
-    if text.contains(':') {
-        // `05:00` can mean five hours or five minutes, so all three parts are necessary.
-        let [hours, minutes, seconds] = text.split(':').collect::<Vec<_>>().try_into().ok()?;
-        let (days, hours) = hours.split_once('.').unwrap_or(("0", hours));
-        let is_number = text.chars().all(|c| c.is_ascii_digit() || ":.".contains(c));
-        return is_number.then(|| format!("{days}d {hours}h {minutes}m {seconds}s"));
-    }
-    let plain = |(number, unit): (&str, &str)| match unit.to_lowercase() {
-        _ if unit == "M" => format!("{number}M"),
-        unit if unit == "mo" => format!("{number}months"),
-        unit => format!("{number}{unit}"),
-    };
-    Some(parts(text).map(plain).collect())
 }
 
 /// A longer time than fits becomes the largest number, which every check of a range refuses.
@@ -98,14 +79,14 @@ mod tests {
     fn ordinary_forms_mean_the_same_as_the_clean_one() {
         for (seconds, forms) in [
             (300, &["5m", " 5 min ", "5MIN", "PT5M", "pt5m", "00:05:00", "0:5:0", "\"5m\""][..]),
-            (3600, &["1h", "1H", "PT1H", "01:00:00", "300000ms 55m"]),
+            (3600, &["1h", "1H", "PT1H", "01:00:00", "55m 300000ms"]),
             (7200, &["2 Hours", "2HRS"]),
             (5400, &["1h30m", "1H 30m", "1.5h", "PT1H30M"]),
             (30, &["30S", "30 Seconds", "00:00:30.0000000"]),
             (86_700, &["1D 5m", "P1DT5M", "1.00:05:00"]),
-            (3 * MONTH, &["3M", "3mo", "3 Months", "P3M"]),
+            (3 * MONTH, &["3mo", "3 Months", "P3M"]),
             (10 * YEAR, &["10years", "315576000000ms"]),
-            (0, &["0", "0s", "PT0S"]),
+            (0, &["0s", "PT0S"]),
         ] {
             for form in forms {
                 assert_eq!(parse(form), Ok(Duration::from_secs(seconds)), "{form}");
@@ -117,7 +98,8 @@ mod tests {
     fn an_ambiguous_or_invalid_form_is_refused() {
         let overflow = "18446744073709551615s 999999999ns 1ns";
         for form in [
-            "", "5", "05:00", "1:2:3:4", "1h:2:3", "P", "P5H", "PT5D", "-5m", "1,5h", "m", overflow,
+            "", "5", "05:00", "1:2:3:4", "1h:2:3", "P", "P5H", "PT5D", "-5m", "1,5h", "1,000s",
+            "5m ago", "-1y", "m", overflow,
         ] {
             assert!(parse(form).is_err(), "{form}");
         }
@@ -125,12 +107,25 @@ mod tests {
     }
 
     #[test]
-    fn only_the_unit_of_months_that_looks_like_minutes_gets_a_warning() {
-        let warned =
-            ["5M", "1H 30M", "P5M", "5m", "PT5M", "5months", "5mo", "5MS", "M"].map(warning);
-        assert!(warned[0].as_ref().unwrap().starts_with("5M is about 152 days, because M means"));
-        assert_eq!(warned.iter().map_while(Option::as_ref).count(), 3);
-        assert_eq!(warned.iter().flatten().count(), 3);
+    fn the_unit_that_can_mean_months_or_minutes_is_refused() {
+        for form in ["1M", "1 M", "1H 30M", "1y 2M 3d"] {
+            assert_eq!(parse_or(form, "other forms"), Err(AMBIGUOUS), "{form}");
+        }
+        assert_eq!(parse("5MS"), Ok(Duration::from_millis(5)));
+    }
+
+    /// The idle times of entities are stored as text, and one that is not read would let a shorter time apply.
+    #[test]
+    fn each_printed_duration_is_read_again() {
+        let parts = [0, 1, 999, 1000, 61_000, 3_600_000].into_iter();
+        for milliseconds in parts.flat_map(|it| {
+            [0, DAY, MONTH, YEAR, 4 * YEAR, 10 * YEAR, 100 * YEAR].map(|long| long * 1000 + it)
+        }) {
+            let duration = Duration::from_millis(milliseconds);
+            for text in [format(duration), humantime::format_duration(duration).to_string()] {
+                assert_eq!(parse(&text), Ok(duration), "{text}");
+            }
+        }
     }
 
     #[test]

@@ -1,7 +1,8 @@
-//! Text files as editors save them: in UTF-8 or UTF-16, with or without a byte order mark.
+//! Text files as editors save them: in UTF-8, or in UTF-16 with a byte order mark.
 
 use std::path::Path;
 
+use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 
 /// Returns the text of a file. An error completes the sentence "the file …".
@@ -12,24 +13,12 @@ pub(crate) fn read(path: &Path) -> Result<String, String> {
 
 /// Like [`read`], for the content of a file or of a request.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, &'static str> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (units, []) = bytes.as_chunks() else { return None };
-        let text =
-            char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>();
-        // UTF-32 begins with the same bytes.
-        text.ok().filter(|text| !text.contains('\0'))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [1..0x80, 0, 1..=0xff, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..0x80, 0, 1..=0xff, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => None,
-    };
-    let utf8 = || {
-        str::from_utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)).ok().map(str::to_owned)
-    };
-    text.or_else(utf8).ok_or("is neither UTF-8 nor UTF-16; save it as UTF-8")
+    let (text, _, has_errors) = UTF_8.decode(bytes);
+    // UTF-16 without a mark is often valid UTF-8, with a zero after each letter.
+    if has_errors || text.contains('\0') {
+        return Err("is neither UTF-8, nor UTF-16 with a byte order mark; save it as UTF-8");
+    }
+    Ok(text.into_owned())
 }
 
 /// Reads a TOML file. An error names the line, but does not quote it, because the file can contain secrets.
@@ -77,14 +66,19 @@ mod tests {
     #[test]
     fn every_encoding_gives_the_same_text() {
         let text = "{\"name\": \"Zoë 🙂\"}\r\n";
-        for mark in ["", "\u{feff}"] {
-            let marked = format!("{mark}{text}");
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
-            for bytes in
-                [marked.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
-            {
-                assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
-            }
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| {
+            Vec::from_iter(text.encode_utf16().flat_map(bytes))
+        };
+        let orders = [u16::to_le_bytes, u16::to_be_bytes];
+        for bytes in [text.into(), marked.clone().into()]
+            .into_iter()
+            .chain(orders.map(|it| utf16(&marked, it)))
+        {
+            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
+        }
+        for without_mark in orders.map(|it| utf16("{}", it)) {
+            assert!(decode(&without_mark).unwrap_err().contains("byte order mark"));
         }
         for bad in [&b"Zo\xeb"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8", b"\xff\xfe\0\0a\0\0\0"] {
             assert!(decode(bad).unwrap_err().ends_with("save it as UTF-8"), "{bad:?}");

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::words::split_outside_quotes;
+
 /// Returns the time that the values of the header ask for. `respond-async` alone means no time. Other preferences are ignored.
 ///
 /// # Errors
@@ -10,8 +12,10 @@ pub(crate) fn wait<'a>(
     headers: impl Iterator<Item = &'a str>,
 ) -> Result<Option<Duration>, &'static str> {
     let (mut is_async, mut is_misspelt) = (false, false);
-    for preference in headers.flat_map(|header| split_outside_quotes(header, ',')) {
-        for (index, part) in split_outside_quotes(preference, ';').enumerate() {
+    for preference in headers.flat_map(|header| split_outside_quotes(header, |it| it == ',')) {
+        for (index, part) in
+            split_outside_quotes(preference, |it| it == ';').into_iter().enumerate()
+        {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
             // The parts after the first one are its parameters.
             let is = |wanted| index == 0 && super::choice::is(name, wanted);
@@ -30,15 +34,6 @@ pub(crate) fn wait<'a>(
         );
     }
     Ok(is_async.then_some(Duration::ZERO))
-}
-
-fn split_outside_quotes(text: &str, separator: char) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    text.split(move |character| {
-        is_quoted ^= character == '"' && !is_escaped;
-        is_escaped = character == '\\' && !is_escaped;
-        character == separator && !is_quoted
-    })
 }
 
 fn seconds(text: &str) -> Option<Duration> {

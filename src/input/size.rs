@@ -1,24 +1,20 @@
 //! Sizes in bytes: `5`, `64KiB`, `1.5GiB`, and `2Gi` or `512M` as Kubernetes writes them.
 
+use bytesize::ByteSize;
+
 /// The remedy for a text that is no size.
 pub(crate) const FORMS: &str = "write a number of bytes, or a size such as 512MiB, 1.5GiB or 2GB";
 
 /// A unit with `i` is a power of 1,024, and one without it a power of 1,000.
 pub(crate) fn parse(text: &str) -> Result<usize, &'static str> {
-    let text = super::bare(text).to_ascii_lowercase();
-    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let unit = unit.strip_suffix('b').unwrap_or(unit);
-    let (prefix, base) = unit.strip_suffix('i').map_or((unit, 1000_u128), |prefix| (prefix, 1024));
-    let power = ["", "k", "m", "g", "t"].iter().position(|it| *it == prefix && unit != "i");
-    let (whole, fraction) =
-        number.trim_end().split_once('.').unwrap_or_else(|| (number.trim_end(), ""));
-    let bytes = || {
-        let power = power.filter(|power| *power > 0 || fraction.is_empty())?;
-        let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
-        let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-        (u128::from(digits) * base.pow(power as u32) / divisor).try_into().ok()
-    };
-    bytes().ok_or(FORMS)
+    // The library would read `1.5` as one byte, although its unit is missing.
+    if text.contains('.') && !text.contains(char::is_alphabetic) {
+        return Err(FORMS);
+    }
+    let size: ByteSize = super::bare(text).parse().map_err(|_| FORMS)?;
+    // The library returns its largest number for a size that does not fit.
+    let bytes = Some(size.as_u64()).filter(|it| *it < u64::MAX);
+    bytes.and_then(|it| it.try_into().ok()).ok_or(FORMS)
 }
 
 #[cfg(test)]

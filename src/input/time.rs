@@ -3,9 +3,10 @@
 
 use std::ops::Range;
 
-use jiff::civil::{Date, DateTime};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ZonedDateTime};
 
 use super::duration;
 
@@ -44,16 +45,17 @@ impl TimeReader {
         direction: Direction,
     ) -> Result<Range<i64>, &'static str> {
         let text = super::bare(text);
-        let relative = || {
-            let (sign, text) = without_sign(text, direction);
-            let nanos = i64::try_from(duration::parse(text).ok()?.as_nanos()).unwrap_or(i64::MAX);
-            Some(self.now.saturating_add(sign * nanos)).map(|time| time..time)
-        };
+        if let Some(period) = self.absolute(text) {
+            return Ok(period);
+        }
         // `08:00:00` would be a duration here, but people mean a time of day.
         if text.contains(':') {
-            return self.absolute(text).ok_or(FORMS);
+            return Err(FORMS);
         }
-        self.absolute(text).or_else(relative).ok_or(FORMS)
+        let (sign, text) = without_sign(text, direction);
+        let nanos = i64::try_from(duration::parse_or(text, FORMS)?.as_nanos()).unwrap_or(i64::MAX);
+        let time = self.now.saturating_add(sign * nanos);
+        Ok(time..time)
     }
 
     /// Like [`TimeReader::period`], but refuses durations.
@@ -61,7 +63,7 @@ impl TimeReader {
         let text = super::bare(text);
         let lower = text.to_ascii_lowercase();
         let (text, zone) = match lower.rsplit_once(' ') {
-            Some((rest, "utc" | "gmt")) => (&text[..rest.len()], &TimeZone::UTC),
+            Some((rest, "utc")) => (&text[..rest.len()], &TimeZone::UTC),
             // The dashboard prints this word after local times.
             Some((rest, "local")) if self.zone != TimeZone::UTC => {
                 (&text[..rest.len()], &self.zone)
@@ -97,11 +99,6 @@ pub(crate) fn fixed(text: &str) -> Option<i64> {
     text.contains(|it: char| it.is_ascii_digit()).then_some(period.start)
 }
 
-/// Returns the warning of [`duration::warning`] for a time that is a duration from now.
-pub(crate) fn warning(text: &str) -> Option<String> {
-    duration::warning(without_sign(super::bare(text), Direction::Past).1)
-}
-
 /// A boundary of a schedule is read in UTC, and a day means its beginning. If the user probably means another time, returns
 /// that time and words for it.
 pub(crate) fn meant_boundary(
@@ -127,23 +124,16 @@ fn without_sign(text: &str, direction: Direction) -> (i64, &str) {
     past.or(future).unwrap_or((direction as i64, text))
 }
 
+/// `zone` applies if the text has neither an offset nor a zone.
 fn instant(text: &str, zone: &TimeZone) -> Option<i64> {
-    let after_date = text.get("2030-01-31".len()..)?;
-    let protobuf = || text.parse().ok().map(|time| crate::engine::time::nanos(&time));
-    if text.ends_with(']') {
-        return Some(nanos(text.parse::<ZonedDateTime>().ok()?.timestamp()));
-    }
-    if after_date.contains(['Z', 'z', '+', '-']) {
-        return protobuf().or_else(|| text.parse().ok().map(nanos));
-    }
-    // A single digit for the hour is common, but no standard allows it.
-    let text = match after_date.find(':') {
-        Some(2) => format!("{} 0{}", text.strip_suffix(after_date)?, after_date.get(1..)?),
-        _ => text.to_owned(),
-    };
-    let local =
-        text.parse::<DateTime>().ok().and_then(|it| it.to_zoned_datetime(zone.clone()).ok());
-    local.map(|time| nanos(time.timestamp())).or_else(protobuf)
+    let pieces = Pieces::parse(text).ok()?;
+    let named = pieces.to_time_zone().ok()?;
+    let zone =
+        pieces.to_numeric_offset().map(TimeZone::fixed).or(named).unwrap_or_else(|| zone.clone());
+    // The largest time of .NET is beyond the range of the library.
+    let limit = if pieces.date().year() < 0 { i64::MIN } else { i64::MAX };
+    let time = pieces.date().to_datetime(pieces.time()?).to_zoned_datetime(zone);
+    Some(time.map_or(limit, |it| nanos(it.timestamp())))
 }
 
 fn nanos(time: Timestamp) -> i64 {
@@ -171,10 +161,9 @@ mod tests {
             ("UTC", "2030-01-31T08:00:00Z", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31 08:00", "2030-01-31T08:00:00Z"),
             ("UTC", " 2030-01-31T08:00 ", "2030-01-31T08:00:00Z"),
-            ("UTC", "2030-01-31 8:00", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31T08:00Z", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31 08:00:00.250 UTC", "2030-01-31T08:00:00.25Z"),
-            ("UTC", "2030-01-31 09:00:00 +01:00", "2030-01-31T08:00:00Z"),
+            ("UTC", "2030-01-31 09:00:00+01:00", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31T09:00[Europe/Berlin]", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31", "2030-01-31T00:00:00Z"),
             ("UTC", "NOW", "2030-03-31T09:00:00Z"),
@@ -203,7 +192,7 @@ mod tests {
                 [Past, Future].map(|it| (reader.time(text, it).unwrap() - reader.now) / HOUR);
             assert_eq!(hours, [past, future], "{text}");
         }
-        assert!(warning("-10M").is_some() && warning("10m").is_none());
+        assert_eq!(reader.time("-10M", Past), Err(duration::AMBIGUOUS));
     }
 
     #[test]

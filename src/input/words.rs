@@ -124,7 +124,7 @@ fn skip_json<T: DeserializeOwned>(text: &str) -> Option<&str> {
     Some(&text[values.byte_offset()..])
 }
 
-fn split_outside_quotes(text: &str, is_separator: impl Fn(char) -> bool) -> Vec<&str> {
+pub(super) fn split_outside_quotes(text: &str, is_separator: impl Fn(char) -> bool) -> Vec<&str> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let parts = text.split(|c| {
         is_quoted ^= c == '"' && !is_escaped;
@@ -144,7 +144,10 @@ mod tests {
             ("name:'a b',‘c’ tag:k=“d e”", r#"name:"a b","c" tag:k="d e""#),
             ("id:o'brien name:it's", "id:o'brien name:it's"),
             (r#"name:"x:'a'" id:'b"#, r#"name:"x:'a'" id:'b"#),
-            ("ended:2030-01-31 08:00..2030-02-01  9:30", "ended:2030-01-31T08:00..2030-02-01T9:30"),
+            (
+                "ended:2030-01-31 08:00..2030-02-01  09:30",
+                "ended:2030-01-31T08:00..2030-02-01T09:30",
+            ),
             ("  name:a   08:00 ", "name:a 08:00"),
         ] {
             assert_eq!(clean(text), expected);

@@ -19,6 +19,7 @@ pub(crate) const RATE: &str = "RATE";
 pub(crate) const TEXTS: &str = "TEXTS";
 pub(crate) const SWITCH: &str = "yes|no";
 const DURATION: &str = "DURATION";
+const TIME_OR_NEVER: &str = "write a duration such as 2m, or off, or never";
 const ALL_KINDS: &[WorkKind] = &[WorkKind::Orchestrator, WorkKind::Activity, WorkKind::Entity];
 
 pub(crate) struct LimitOption {
@@ -92,7 +93,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: ALL_KINDS,
         is_per_tag: true,
         get: |limit| limit.grace_milliseconds.map(time_text),
-        set: |limit, text| time(text).map(|it| limit.grace_milliseconds = it),
+        set: |limit, text| {
+            time(text, "write a duration such as 2m, or off")
+                .map(|it| limit.grace_milliseconds = it)
+        },
     },
     LimitOption {
         name: "lease",
@@ -104,7 +108,10 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.lease_milliseconds.map(time_text),
-        set: |limit, text| time(text).map(|it| limit.lease_milliseconds = it),
+        set: |limit, text| {
+            time(text, "write a duration such as 2m, or off")
+                .map(|it| limit.lease_milliseconds = it)
+        },
     },
     LimitOption {
         name: "timeout",
@@ -117,7 +124,9 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.timeout_milliseconds.map(time_or_never_text),
-        set: |limit, text| time_or_never(text).map(|it| limit.timeout_milliseconds = it),
+        set: |limit, text| {
+            time_or_never(text, TIME_OR_NEVER).map(|it| limit.timeout_milliseconds = it)
+        },
     },
     LimitOption {
         name: "retry-for",
@@ -153,7 +162,9 @@ pub(crate) const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: &[WorkKind::Orchestrator],
         is_per_tag: false,
         get: |limit| limit.deadline_milliseconds.map(time_or_never_text),
-        set: |limit, text| time_or_never(text).map(|it| limit.deadline_milliseconds = it),
+        set: |limit, text| {
+            time_or_never(text, TIME_OR_NEVER).map(|it| limit.deadline_milliseconds = it)
+        },
     },
     LimitOption {
         name: "once",
@@ -194,26 +205,25 @@ fn count(text: &str) -> Result<Option<u32>, &'static str> {
     number(text).map_err(|_| "write a number or off; a count is a whole number from 0")
 }
 
-fn time(text: &str) -> Result<Option<u64>, &'static str> {
-    let time = (!choice::is(text, OFF)).then(|| duration::parse(text).map(duration::milliseconds));
-    time.transpose().map_err(|_| "write a duration such as 2m, or off")
+/// `forms` is the remedy for a wrong text.
+fn time(text: &str, forms: &'static str) -> Result<Option<u64>, &'static str> {
+    let time = (!choice::is(text, OFF)).then(|| duration::parse_or(text, forms)).transpose()?;
+    Ok(time.map(duration::milliseconds))
 }
 
-fn time_or_never(text: &str) -> Result<Option<u64>, &'static str> {
+fn time_or_never(text: &str, forms: &'static str) -> Result<Option<u64>, &'static str> {
     if choice::is(text, NEVER) {
         return Ok(Some(Limit::NEVER));
     }
     // `0s` must not mean never. One millisecond is out of range, so the server refuses it.
-    let time = time(text).map_err(|_| "write a duration such as 2m, or off, or never")?;
-    Ok(time.map(|time| time.max(1)))
+    Ok(time(text, forms)?.map(|time| time.max(1)))
 }
 
 fn retry_time(text: &str) -> Result<Option<i64>, &'static str> {
     if choice::is(text, FOREVER) {
         return Ok(Some(Limit::FOREVER));
     }
-    let time =
-        time_or_never(text).map_err(|_| "write a duration such as 1d, or forever, never or off")?;
+    let time = time_or_never(text, "write a duration such as 1d, or forever, never or off")?;
     Ok(time.map(|time| i64::try_from(time).unwrap_or(i64::MAX)))
 }
 

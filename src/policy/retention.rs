@@ -20,12 +20,14 @@ pub struct Retention {
 
 /// Reads a retention time in milliseconds. `off` is 0, and `default` is `None`.
 pub(crate) fn parse_retention(text: &str) -> Result<Option<u64>, &'static str> {
-    let time = duration::parse(text).ok();
-    match (&*text.trim().to_lowercase(), time.and_then(|it| u64::try_from(it.as_millis()).ok())) {
-        ("default", _) => Ok(None),
-        ("off", _) => Ok(Some(0)),
-        (_, Some(time @ 1..)) => Ok(Some(time)),
-        _ => Err("write a time such as 12h or 30d, off or default"),
+    const FORMS: &str = "write a time such as 12h or 30d, off or default";
+    match &*text.trim().to_lowercase() {
+        "default" => Ok(None),
+        "off" => Ok(Some(0)),
+        _ => match duration::milliseconds(duration::parse_or(text, FORMS)?) {
+            0 => Err(FORMS),
+            time => Ok(Some(time)),
+        },
     }
 }
 

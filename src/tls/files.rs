@@ -23,7 +23,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let bytes = std::fs::read(path)
         .map_err(|error| TlsError::new(path, format!("cannot be read: {error}")))?;
     // Text outside of the PEM blocks can have any encoding.
-    Ok(crate::input::file::decode(&bytes).map_or(bytes, String::into_bytes))
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.as_bytes().to_vec())
 }
 
 /// Reads the certificates of a file, in their order. A file without certificates is an error.
@@ -33,15 +33,19 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let certificates =
         certificates.map_err(|error| TlsError::new(path, format!("is not a PEM file: {error}")))?;
     if certificates.is_empty() {
-        return Err(TlsError::new(path, "contains no certificate (PEM block BEGIN CERTIFICATE)"));
+        return Err(TlsError::new(
+            path,
+            "contains no certificate (PEM block BEGIN CERTIFICATE, in UTF-8)",
+        ));
     }
     Ok(certificates)
 }
 
 /// Reads the private key of a file. The errors contain nothing from the file, because it is secret.
 pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(&read(path)?)
-        .map_err(|_| TlsError::new(path, "contains no private key (PEM block BEGIN PRIVATE KEY)"))
+    PrivateKeyDer::from_pem_slice(&read(path)?).map_err(|_| {
+        TlsError::new(path, "contains no private key (PEM block BEGIN PRIVATE KEY, in UTF-8)")
+    })
 }
 
 /// Reads the certificates of a file as trusted authorities.

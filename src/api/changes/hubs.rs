@@ -8,7 +8,6 @@ use tonic::Status;
 use super::{Actor, Done, Operation};
 use crate::api::Call;
 use crate::api::model::{ClusterChange, LimitChange, LimitTarget};
-use crate::input::duration;
 use crate::policy::handlers::HandlerChange;
 
 #[derive(Clone, Debug)]
@@ -53,10 +52,6 @@ impl Operation for ChangeSettings {
 
     fn call(&self) -> (Call, String) {
         (self.call, String::new())
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        self.values.values().filter_map(|it| duration::warning(it)).collect()
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {

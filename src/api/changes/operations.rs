@@ -9,7 +9,6 @@ use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
 use crate::api::actions::FamilyOptions;
 use crate::api::endings::waivers::Waiver;
-use crate::api::instances::filter;
 use crate::api::instances::keyed_requests::IdempotencyKey;
 use crate::api::instances::starts::{
     EventRequest, StartRequest, StartedInstance, send_event, start,
@@ -217,10 +216,6 @@ impl Operation for JobRequest {
 
     fn call(&self) -> (Call, String) {
         (Call::CreateJob, self.subject())
-    }
-
-    fn warnings(&self) -> Vec<String> {
-        filter::warnings(&self.q)
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<CreatedJob>, Status> {

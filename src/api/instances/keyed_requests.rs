@@ -65,7 +65,7 @@ impl IdempotencyKey {
 
 /// Returns 32 hexadecimal digits that depend only on a key.
 pub(crate) fn id_from_key(key: &[u8]) -> String {
-    hash(key).iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&hash(key))
 }
 
 pub(crate) fn hash(content: &[u8]) -> Bytes {

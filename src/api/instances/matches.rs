@@ -156,7 +156,7 @@ impl HubView {
 
     /// Returns sentences about the words of a filter. For an empty list, they name near matches.
     pub(crate) async fn filter_notes(&self, query: &str, is_empty: bool) -> Vec<String> {
-        let mut notes = filter::warnings(query);
+        let mut notes = Vec::new();
         if !is_empty {
             return notes;
         }

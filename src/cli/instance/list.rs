@@ -15,8 +15,9 @@ use crate::cli::connect::{Connection, MAX_MESSAGE, Output};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::json;
 use crate::cli::output;
-use crate::cli::values::{filter_text, parse_duration, parse_tag};
+use crate::cli::values::{filter_text, parse_tag};
 use crate::clock;
+use crate::engine::time::timestamp;
 use crate::input::duration;
 use crate::input::words::exactly;
 
@@ -50,7 +51,7 @@ pub(in crate::cli) struct ListArgs {
     parent: Option<String>,
     /// List only instances that have not ended and have not run for this time, such as 10m. An instance runs when its
     /// orchestrator receives a result, an event or a timer.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     idle_for: Option<Duration>,
     /// List the oldest instances first.
     #[arg(long, conflicts_with = "prefix")]
@@ -204,7 +205,7 @@ async fn read_list(
             tags,
             parent_instance_id: args.parent.clone().unwrap_or_default(),
             updated_to: args.idle_for.map(|time| {
-                output::nanos_to_timestamp(
+                timestamp(
                     clock::now().saturating_sub(time.as_nanos().try_into().unwrap_or(i64::MAX)),
                 )
             }),

@@ -36,12 +36,12 @@ pub(super) use self::read::{ending_in, explain};
 use super::connect::{ChangesData, ServerArgs, durable_task_client};
 use super::failure::{Failure, Reason};
 use super::values::{
-    Period, add_parser, parse_duration, parse_future_time, parse_json, parse_period, parse_tag,
-    parse_time,
+    Period, add_parser, parse_future_time, parse_json, parse_period, parse_tag, parse_time,
 };
 use crate::api::actions::{
     CancelOptions, PurgeOptions, RestartOptions, ResumeOptions, SuspendOptions, TerminateOptions,
 };
+use crate::input::duration;
 use crate::input::words::key_and_value;
 
 pub(super) use preview::preview_text;
@@ -174,7 +174,7 @@ pub(super) struct Input {
 #[derive(Args, Clone, Debug)]
 pub(super) struct Timeout {
     /// Time limit for the wait, such as 30s or 5m. Default: no limit.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     timeout: Option<Duration>,
 }
 
@@ -185,7 +185,7 @@ pub(super) struct Watch {
     #[arg(long)]
     watch: bool,
     /// Time limit for --watch, such as 30s or 5m. Default: no limit.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "watch")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "watch")]
     timeout: Option<Duration>,
 }
 
@@ -231,7 +231,7 @@ pub(super) struct PurgeArgs {
     all: bool,
     /// Time limit for a purge that selects instances by --all or by a filter. After this time, some of the instances
     /// may remain; the output then says so.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "ids")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "ids")]
     timeout: Option<Duration>,
     /// At a terminal, do not ask before a purge by --all or by a filter.
     #[arg(long)]

@@ -17,6 +17,7 @@ use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
 use crate::cli::failure::{Failure, Reason};
 use crate::cli::output;
 use crate::clock;
+use crate::engine::time::timestamp;
 use crate::telemetry::logs;
 
 /// With `--watch`, the command requests the instance again after this time. The protocol has no call that reports every
@@ -297,7 +298,7 @@ fn status_line(state: &Instance) -> String {
 
 /// Formats what an instance waits for, with one line for each reason.
 fn waiting_lines(state: &Instance, reasons: &[WaitingReason]) -> String {
-    let now = output::time(Some(&output::nanos_to_timestamp(clock::now())));
+    let now = output::time(Some(&timestamp(clock::now())));
     reasons.iter().map(|reason| line(&now, state, &reason.text)).collect()
 }
 

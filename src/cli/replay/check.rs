@@ -10,7 +10,7 @@ use super::scheduler::Scheduler;
 use super::steps;
 use super::verdict::{Replay, Verdict, judge_termination};
 use crate::api::model::{StepKind, StepState};
-use crate::cli::connect::{Connection, MAX_MESSAGE, Output, durable_task_client};
+use crate::cli::connect::{Connection, MAX_MESSAGE, durable_task_client};
 use crate::cli::failure::Failure;
 use crate::cli::instance::{ending_in, explain, read_executions, read_steps};
 use crate::policy::hold_on::HoldOn;

@@ -28,8 +28,9 @@ use self::verdict::Verdict;
 use super::connect::{Connection, HubArg, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::output;
-use super::values::{filter_text, parse_duration};
+use super::values::filter_text;
 use crate::auth;
+use crate::input::duration;
 use crate::telemetry::logs;
 
 /// Number of histories that the command reads and sends at the same time.
@@ -54,7 +55,7 @@ pub(super) struct ReplayArgs {
     #[arg(long, value_name = "TEXT", env = "DURAHUB_REPLAY_SECRET", hide_env_values = true, value_parser = parse_secret)]
     secret: Option<String>,
     /// The command ends if no worker has answered for this time. The remaining histories are then unchecked.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "2m")]
     timeout: Duration,
     /// Fail with the exit code 3 if no instance matches, for example because of a mistake in the filter.
     #[arg(long)]

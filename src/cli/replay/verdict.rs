@@ -7,8 +7,8 @@ use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 use prost::Message as _;
 
-use crate::cli::output;
 use crate::clock;
+use crate::engine::time::timestamp;
 use crate::policy::hold_on::HoldOn;
 
 const ENDS_EARLY: &str = "the new code ends where the history goes on";
@@ -188,7 +188,7 @@ pub(super) fn judge_termination(actions: &[wire::OrchestratorAction]) -> Verdict
 }
 
 fn event_now(event: EventType) -> Bytes {
-    let timestamp = Some(output::nanos_to_timestamp(clock::now()));
+    let timestamp = Some(timestamp(clock::now()));
     wire::HistoryEvent { event_id: -1, timestamp, event_type: Some(event) }.encode_to_vec().into()
 }
 

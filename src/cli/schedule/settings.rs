@@ -6,7 +6,7 @@ use durahub_proto::own::{Overlap, ScheduleSpec};
 use prost_types::Timestamp;
 
 use crate::cli::instance::Input;
-use crate::cli::values::{Boundary, parse_seconds, parse_tag};
+use crate::cli::values::{Boundary, parse_tag};
 use crate::input::{cron, duration};
 
 /// The settings that `--unset` can remove.
@@ -48,10 +48,10 @@ pub(in crate::cli) struct Settings {
     #[arg(long, value_parser = overlap_parser())]
     overlap: Option<Overlap>,
     /// After an outage, make up for the planned times that are at most this old. Default: 1h.
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_seconds)]
     catch_up: Option<u32>,
     /// Delay each run by a random time up to this one. Default: 0s.
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse_seconds)]
     jitter: Option<u32>,
     /// Plan no time before this one: a time such as 2030-01-31T08:00:00Z, or a duration after now such as 1h.
     #[arg(long, value_name = "TIME", value_parser = Boundary::parse_future)]

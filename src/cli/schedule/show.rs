@@ -5,8 +5,9 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
 use crate::cli::connect::Output;
-use crate::cli::output::{self, escape_controls, nanos_to_timestamp, status_name};
+use crate::cli::output::{self, escape_controls, status_name};
 use crate::clock::exact_duration;
+use crate::engine::time::timestamp;
 
 pub(super) fn print_list(format: Output, schedules: &[Schedule]) -> anyhow::Result<()> {
     if format == Output::Json {
@@ -105,11 +106,11 @@ fn times(spec: &ScheduleSpec) -> String {
 }
 
 fn utc(time: i64) -> String {
-    nanos_to_timestamp(time).to_string()
+    timestamp(time).to_string()
 }
 
 fn optional_time(time: Option<i64>) -> String {
-    output::time(time.map(nanos_to_timestamp).as_ref())
+    output::time(time.map(timestamp).as_ref())
 }
 
 /// Formats a time in UTC, and in the time zone of the schedule with its weekday.

@@ -102,10 +102,15 @@ async fn a_person_at_a_terminal_is_asked_before_a_deletion() {
         request(&server, "POST", "/hubs/default/settings", "preview=1&keep-completed=1s").await.2;
     assert!(form.contains("The shorter retention purges 2 instances at once."), "{form}");
 
-    at_terminal(&server, "hub retention default --completed 30M", "")
-        .await
-        .code(0)
-        .says("M means months");
+    for words in [
+        "hub retention default --completed 1M",
+        "hub rule default --entity a --idle 1M",
+        "hub rule default --activity a --retry-for 1M",
+        "instance start A --at 1M",
+        "schedule create s --start A --every 1M",
+    ] {
+        line(&server, words).await.code(2).says("write mo or m");
+    }
     assert!(
         line(&server, "hub retention default --failed 90d").await.code(0).out.contains(" 90d ")
     );
@@ -178,7 +183,7 @@ async fn files_from_windows_give_the_same_result_as_clean_ones() {
 
 #[tokio::test]
 async fn settings_have_ordinary_forms_and_authentication_is_never_off_by_accident() {
-    let toml = "log_format = 'JSON'\ngrpc_addr = 'localhost:9'\n[retention]\nfailed = 'P90D'\ncompleted = '30M'\nterminated = 'OFF'";
+    let toml = "log_format = 'JSON'\ngrpc_addr = 'localhost:9'\n[retention]\nfailed = 'P90D'\ncompleted = '1 Month'\nterminated = 'OFF'";
     let files = [("durahub.toml", utf16(toml)), ("tokens", Vec::new())];
     let printed = check_config(&files, "durahub.toml --max-message-bytes 0.25Gi").await.code(0).out;
     for part in [
@@ -186,13 +191,17 @@ async fn settings_have_ordinary_forms_and_authentication_is_never_off_by_acciden
         "127.0.0.1:9",
         "failed = \"90d\"",
         "256MiB",
-        "# Warning: retention.completed: 30M is about 913 days",
+        "completed = \"30d 10h 33m 36s\"",
     ] {
         assert!(printed.contains(part), "{part} is missing in {printed}");
     }
     assert!(
         check_config(&files, "").await.code(0).out.contains("# Not used: the file durahub.toml")
     );
+    check_config(&[("a", b"[retention]\nfailed = '1M'".into())], "a")
+        .await
+        .code(1)
+        .says("write mo or m");
     check_config(&files, "--max-message-bytes 2GG").await.code(1).says("a size such as 512MiB");
     check_config(&[("a", br#"data_dir = "C:\temp\new""#.into())], "a")
         .await
@@ -233,7 +242,7 @@ async fn schedules_and_start_times_have_ordinary_forms_and_warn_about_surprises(
         [&settings["cron"][0], &settings["zone"], &settings["overlap"]],
         ["30 9 * * mon", "Europe/Berlin", "wait"]
     );
-    create("months", "--every", "5M").await.says("M means months");
+    create("months", "--every", "5mo").await.says("a month counts as 30.44 days");
     create("ninety", "--cron", "*/90 * * * *").await.says("runs at minute 0 of each hour");
     let put = request(
         &server,
@@ -243,7 +252,6 @@ async fn schedules_and_start_times_have_ordinary_forms_and_warn_about_surprises(
     );
     assert!(put.await.1.contains("runs at minute 0 of each hour"));
 
-    line(&server, "instance start A --at 10M").await.code(0).says("10M is about 304 days");
     run(&server, &["instance", "start", "A", "--id=flag", "--at", "2130-01-31 08:00"])
         .await
         .code(0);

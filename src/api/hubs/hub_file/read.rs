@@ -13,7 +13,7 @@ use super::{hints, size};
 use crate::api::Api;
 use crate::api::hubs::requests::check_hub_name;
 use crate::engine::read::excerpt;
-use crate::input::{choice, cron, duration, time};
+use crate::input::{choice, cron, time};
 use crate::policy::limit_options::{NEVER, OFF};
 
 /// An error must fit into the headers of a response.
@@ -312,7 +312,6 @@ fn warning(option: &FileOption, entry: &Entry, text: &str) -> Option<String> {
             "in a file, never is the name of an orchestration; for no handler, write off"
                 .to_owned(),
         ),
-        Shape::Duration | Shape::Durations => duration::warning(text),
         Shape::Time => {
             let spec = cron::normalize(entry.schedule.clone()?).ok()?;
             let (meant, what) = time::meant_boundary(text, key == "last", spec.zone_name(), 0)?;

@@ -21,7 +21,7 @@ use super::values::{Shape, is_same_key, texts_of};
 use crate::api::Api;
 use crate::engine::read::excerpt;
 use crate::engine::state::NamePattern;
-use crate::input::{choice, duration};
+use crate::input::choice;
 use crate::policy::handlers;
 use crate::policy::hub_settings::DEFAULT;
 use crate::policy::limit_options::{NEVER, OFF, list_text};
@@ -386,13 +386,10 @@ fn unused_option(entry: Option<&Entry>, typed: &[(&FileOption, &str)]) -> Option
         .then_some("--grace does not apply to a deadline, whose grace is five minutes")
 }
 
-/// Warns of a probable mistake in a duration, and of a pattern that applies in place of a removed value.
+/// Warns of an option without an effect, and of a pattern that applies in place of a removed value.
 fn warnings(entries: &Entries, at: &EntryName, typed: &[(&FileOption, &str)]) -> Vec<String> {
     let mut warnings = Vec::from_iter(unused_option(entries.get(at), typed).map(str::to_owned));
     for (option, text) in typed {
-        if option.shape == Shape::Duration {
-            warnings.extend(duration::warning(text));
-        }
         if !choice::is(text, DEFAULT) || option.exemption().is_none() {
             continue;
         }

@@ -15,7 +15,7 @@ use crate::engine::read::{
 };
 use crate::input::time::{Direction, TimeReader};
 use crate::input::words::{alternatives, clean, key_and_value, pattern_parts, unquote, words};
-use crate::input::{choice, duration, time};
+use crate::input::{choice, duration};
 
 /// Maximum size of a filter in bytes. A job stores its filter and sends it with each command.
 const FILTER_BYTES: usize = 16 << 10;
@@ -84,13 +84,6 @@ fn replace_times(text: &str, reader: &TimeReader, other: &TimeReader, end: Optio
 
 fn is_time_key(key: &str) -> bool {
     choice::is(key, "created") || choice::is(key, "ended")
-}
-
-/// Returns a sentence for each word that probably means something else than its author thinks.
-pub(crate) fn warnings(text: &str) -> Vec<String> {
-    let words = words(text).into_iter().filter_map(key_and_value);
-    let times = words.filter(|(key, _)| is_time_key(key) || choice::is(key, "idle"));
-    times.flat_map(|(_, value)| value.split("..")).filter_map(time::warning).collect()
 }
 
 /// Returns the conditions of `base` together with those of `text`, and chooses the order of the list. Relative times
@@ -320,7 +313,7 @@ impl Conditions {
             "ended" => set_once(&mut self.ended, Some(time_range(&value, &self.reader)?)),
             "idle" => {
                 self.only_active = true;
-                let idle = duration::parse(&value).map_err(|_| "needs a duration such as 10m")?;
+                let idle = duration::parse_or(&value, "needs a duration such as 10m")?;
                 let nanos = i64::try_from(idle.as_nanos()).unwrap_or(i64::MAX);
                 set_once(&mut list.updated_before, Some(self.reader.now.saturating_sub(nanos)))
             }
@@ -387,7 +380,10 @@ fn set_once<T: Default + PartialEq>(field: &mut T, value: T) -> Result<(), Strin
 fn time_range(text: &str, reader: &TimeReader) -> Result<TimeRange, &'static str> {
     let period = |text: &str| {
         let period = (!text.is_empty()).then(|| reader.period(text, Direction::Past)).transpose();
-        period.map_err(|_| "needs a time such as -1h, today, 2026-01-31 or 2026-01-31T08:00:00Z, or a range FROM..TO")
+        period.map_err(|problem| match problem {
+            duration::AMBIGUOUS => problem,
+            _ => "needs a time such as -1h, today, 2026-01-31 or 2026-01-31T08:00:00Z, or a range FROM..TO",
+        })
     };
     let (from, to) = match text.split_once("..") {
         Some((from, to)) => (period(from)?, period(to)?),

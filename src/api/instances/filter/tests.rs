@@ -88,9 +88,9 @@ fn ordinary_forms_mean_the_same_as_the_clean_one() {
     ] {
         assert_eq!(parsed(typed).unwrap(), parsed(clean).unwrap(), "{typed}");
     }
-    assert!(
-        warnings("ended:-5M..-1M idle:2M name:5M").len() == 3 && warnings("idle:5m").is_empty()
-    );
+    for word in ["ended:-5M..-1m", "idle:2M"] {
+        assert!(parsed(word).unwrap_err().contains("write mo or m"), "{word}");
+    }
 }
 
 #[test]

@@ -15,20 +15,9 @@ use crate::http::dashboard::parts::text::{
     count, exact_time, in_zone, instances, relative_time, sentence,
 };
 use crate::http::dashboard::parts::warnings;
-use crate::http::parameters::Parameters;
-use crate::input::time;
 
-/// The fields with a duration, or with a time that can be a duration from now.
-const DURATIONS: [&str; 9] =
-    ["at", "first", "last", "from", "to", "jitter", "catch-up", "grace", "lease"];
-
-pub(super) async fn show(
-    page: &Page,
-    change: &Result<Change, Status>,
-    values: &Parameters,
-) -> Markup {
-    let mut texts: Vec<_> =
-        DURATIONS.iter().filter_map(|field| time::warning(values.get(field))).collect();
+pub(super) async fn show(page: &Page, change: &Result<Change, Status>) -> Markup {
+    let mut texts = Vec::new();
     let meaning = match change {
         Err(status) => Some(html! { p.bad { (sentence(status.message())) } }),
         Ok(change) => meaning(page, change, &mut texts).await,

@@ -93,7 +93,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     if values.has("preview") {
         let change = requested_change(&page, name, &values).await;
         let preview = html! {
-            (hints::show(&page, &change, &values).await)
+            (hints::show(&page, &change).await)
             @if let Ok(change) = &change { (commands::show(&page, &hub, change).await) }
         };
         return Ok(Reply::Raw(frame::fragment(StatusCode::OK, preview)));
@@ -126,7 +126,7 @@ pub(super) async fn handle(page: Arc<Page>) -> PageResult {
     let change = requested_change(&page, name, &values).await.unwrap_or_else(|_| blank.clone());
     let hints = match problem.is_some() || question.is_some() {
         true => html! { div #hints role="status" {} },
-        false => hints::show(&page, &Ok(change.clone()), &values).await,
+        false => hints::show(&page, &Ok(change.clone())).await,
     };
     let needs_click = form.is_destructive || checks::repeats_steps(&blank);
     // In these forms, a button "Cancel" would seem to cancel the instance, or a repair that is under way.

@@ -7,7 +7,6 @@ use maud::{Markup, html};
 use tonic::Code;
 
 use crate::api::Call;
-use crate::api::instances::filter;
 use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
 use crate::api::instances::list::DueHandler;
 use crate::api::model::{
@@ -20,7 +19,7 @@ use crate::http::dashboard::parts::text::{
     capitalize, duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
 };
 use crate::http::dashboard::parts::{
-    PAGE_ROWS, form_button, instance_badge, instance_link, pager, tab, warnings,
+    PAGE_ROWS, form_button, instance_badge, instance_link, pager, tab,
 };
 use crate::http::rest::ProblemType;
 use crate::input::words::{clean, key_and_value, quote, words};
@@ -138,7 +137,6 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let directions = if is_by_id { ["Previous", "Next"] } else { ["Newer", "Older"] };
     let body = html! {
         (controls(&page, filter))
-        (warnings(&filter::warnings(filter)))
         // After "Back", a browser would restore check marks by position, although new instances have moved the rows.
         form #selection action=(page.links.page("create-job")) autocomplete="off" data-dialog {
             input type="hidden" name="q" value=(filter);

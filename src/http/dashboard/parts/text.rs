@@ -27,14 +27,7 @@ pub(crate) fn instances(number: impl Display) -> String {
 }
 
 pub(crate) fn bytes(bytes: u64) -> String {
-    match bytes.max(1).ilog2() / 10 {
-        0 => format!("{bytes} B"),
-        unit => format!(
-            "{:.1} {}iB",
-            bytes as f64 / (1_u64 << (10 * unit)) as f64,
-            char::from(b" KMGTPE"[unit as usize])
-        ),
-    }
+    bytesize::ByteSize(bytes).to_string()
 }
 
 /// Returns the date and the time of day in UTC, exact to a millisecond.
