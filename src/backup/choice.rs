@@ -1,9 +1,9 @@
-//! Chooses what a restore loads: a full backup, and perhaps the log up to a later moment.
+//! Chooses what a restore loads: a full backup, and perhaps the log up to a later restore point.
 
 use anyhow::{anyhow, bail};
 
 use super::continuous::chain::{Chain, End, chain_origin};
-use super::continuous::file::Moment;
+use super::continuous::file::RestorePoint;
 use super::continuous::lineage::{self, Base, BasedChain};
 use super::continuous::periods::Period;
 use super::location::Location;
@@ -22,17 +22,17 @@ pub(crate) struct Choice {
     millis: i64,
 }
 
-/// The part of a chain between a base and a moment.
+/// The part of a chain between a base and a restore point.
 pub(super) struct LogToApply {
     pub(super) chain: Chain,
     pub(super) base: ChainLink,
-    pub(super) moment: Moment,
+    pub(super) restore_point: RestorePoint,
 }
 
 /// The best that one backup offers for the wanted time.
 struct Candidate {
     choice: Choice,
-    /// Set if a file is of no use that may have a better moment.
+    /// Set if a file is of no use that may have a better restore point.
     problem: Option<anyhow::Error>,
 }
 
@@ -68,7 +68,8 @@ impl Choice {
 
     /// See [`StoredBackup::order`].
     fn order(&self) -> i64 {
-        let of_log = self.log.as_ref().map_or(0, |log| log.moment.command_time / NANOS_PER_MILLI);
+        let of_log =
+            self.log.as_ref().map_or(0, |log| log.restore_point.command_time / NANOS_PER_MILLI);
         of_log.max(self.backup.order())
     }
 
@@ -85,7 +86,7 @@ impl Choice {
     /// The sum of the log indexes of all groups.
     fn entries(&self) -> Option<u64> {
         match &self.log {
-            Some(log) => Some(log.moment.indexes.iter().sum()),
+            Some(log) => Some(log.restore_point.indexes.iter().sum()),
             None => self.backup.manifest.entries,
         }
     }
@@ -260,7 +261,7 @@ impl Candidate {
         let Period { chain, bases, .. } = period;
         for base in bases[1..].iter().rev().filter(|base| base.link.millis <= wanted) {
             let millis = chain.millis_of(&base.link).await;
-            // If the clock of a base was far behind, the base can contain moments after the wanted time.
+            // If the clock of a base was far behind, the base can contain restore points after the wanted time.
             if millis <= wanted && millis <= base.link.millis + CLOCK_TOLERANCE_MILLIS {
                 return Candidate::follow(chain, base, wanted).await;
             }
@@ -271,8 +272,8 @@ impl Candidate {
     async fn follow(chain: &Chain, base: &Base, wanted: i64) -> anyhow::Result<Candidate> {
         let mut choice = Choice::from(base.backup.clone());
         let reach = chain.reach(&base.link, wanted).await?;
-        choice.millis = match &reach.moment {
-            Some(moment) => moment.millis,
+        choice.millis = match &reach.restore_point {
+            Some(restore_point) => restore_point.millis,
             None => chain.millis_of(&base.link).await,
         };
         let mut problem = None;
@@ -283,10 +284,14 @@ impl Candidate {
                 "the continuous backup has a gap after {}; `durahub backup list` shows the times that can be restored",
                 format_millis(choice.millis)
             )),
-            End::NoFurtherMoment => {}
+            End::NoFurtherRestorePoint => {}
         }
-        let log = |moment| LogToApply { chain: chain.clone(), base: base.link.clone(), moment };
-        choice.log = reach.moment.map(log);
+        let log = |restore_point| LogToApply {
+            chain: chain.clone(),
+            base: base.link.clone(),
+            restore_point,
+        };
+        choice.log = reach.restore_point.map(log);
         Ok(Candidate { choice, problem })
     }
 

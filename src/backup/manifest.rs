@@ -99,8 +99,8 @@ pub(crate) struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) log: Option<ChainLink>,
     /// What the clock showed, in nanoseconds. After a clock was ahead, `time` is later. Versions up to 0.1.1 do not write it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    moment: Option<i64>,
+    #[serde(rename = "moment", default, skip_serializing_if = "Option::is_none")]
+    clock_time: Option<i64>,
     /// The sum of the log indexes of all groups, which orders the states of one cluster without a clock. It is missing in a
     /// backup without a quorum, and up to version 0.1.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -116,14 +116,14 @@ pub(crate) struct ChainLink {
     pub(super) after_file: u64,
     /// The backup was stored before its time, because the chain needed it. It does not count for `backup.keep`.
     pub(super) extra: bool,
-    /// The moment of the backup, in milliseconds since the Unix epoch.
+    /// The time of the backup, in milliseconds since the Unix epoch.
     pub(super) millis: i64,
     /// The index of each group's last entry in the backup.
     pub(super) indexes: Vec<u64>,
     /// The ends of the chains that the cluster wrote before this one, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) earlier_chains: Vec<LastFile>,
-    /// The latest time of the streak before that of this backup. If the cluster was idle, it is later than the last moment.
+    /// The latest time of the streak before that of this backup. If the cluster was idle, it is later than the last restore point.
     #[serde(rename = "time_before_run", default, skip_serializing_if = "Option::is_none")]
     pub(super) time_before_streak: Option<i64>,
 }
@@ -198,14 +198,14 @@ impl Manifest {
             log,
             entries,
             // An older node may send none.
-            moment: Some(header.moment).filter(|moment| *moment != 0),
+            clock_time: Some(header.moment).filter(|time| *time != 0),
         }
     }
 
     /// The time of the state by the clock of the node, in milliseconds since the Unix epoch.
     pub(super) fn millis(&self) -> i64 {
         let of_link = self.log.as_ref().map(|link| link.millis);
-        of_link.unwrap_or_else(|| self.moment.unwrap_or(self.time) / NANOS_PER_MILLI)
+        of_link.unwrap_or_else(|| self.clock_time.unwrap_or(self.time) / NANOS_PER_MILLI)
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -222,7 +222,7 @@ pub(crate) fn format_time(nanos: i64) -> String {
     Timestamp { seconds: nanos.div_euclid(1_000_000_000), nanos: 0 }.to_string()
 }
 
-/// Formats the time of a moment exactly, so that `--at` with this text finds the same moment.
+/// Formats the time of a restore point exactly, so that `--at` with this text finds it again.
 pub(crate) fn format_millis(millis: i64) -> String {
     let nanos = (millis.rem_euclid(1000) * NANOS_PER_MILLI) as i32;
     Timestamp { seconds: millis.div_euclid(1000), nanos }.to_string()

@@ -16,11 +16,11 @@
 //! - [`write`](mod@write): stores a backup;
 //! - [`encryption`]: encrypts and decrypts its snapshots;
 //! - [`read`]: lists and verifies backups;
-//! - [`choice`]: finds the backup and the moment for a restore, and [`timeline`] notices a wrong clock;
+//! - [`choice`]: finds the backup and the restore point for a restore, and [`timeline`] notices a wrong clock;
 //! - [`restore`]: creates a data directory, and reports its [`progress`];
 //! - [`repartition`]: restores into other partitions;
 //! - [`freeze`]: restores with frozen task hubs;
-//! - [`replay`]: applies the log up to the moment;
+//! - [`replay`]: applies the log up to the restore point;
 //! - [`leader`]: runs the following parts on the leader of the metadata group;
 //! - [`record`]: what the cluster remembers, and [`origin`]: how it knows its own backups;
 //! - [`schedule`]: stores backups at an interval, [`pace`] bounds their rate, and [`retention`] deletes the old ones;

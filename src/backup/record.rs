@@ -15,8 +15,9 @@ pub(super) struct Record {
     pub(super) stored: FileSummary,
     /// The file that may be on its way.
     pub(super) next: Option<FileSummary>,
-    /// See `Coverage::newest_moment`. A new leader reports it until it reaches the location.
-    pub(super) newest_moment: Option<i64>,
+    /// See `Coverage::newest_restore_point`. A new leader reports it until it reaches the location.
+    #[serde(rename = "newest_moment")]
+    pub(super) newest_restore_point: Option<i64>,
 
     /// The random number of the cluster. The package `cluster` reads this field too.
     pub(super) origin: Option<u64>,
@@ -31,7 +32,7 @@ pub(super) struct Record {
     pub(super) missing_since: Option<i64>,
     /// The ends of the chains before this one, the oldest first.
     pub(super) earlier_chains: Vec<LastFile>,
-    /// The cluster was still idle at this time, after the last moment of its streak. In milliseconds, like the next field.
+    /// The cluster was still idle at this time, after the last restore point of its streak. In milliseconds, like the next field.
     pub(super) idle_until: Option<i64>,
     /// The latest time of the streak before this one.
     #[serde(rename = "time_before_run")]

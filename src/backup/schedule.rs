@@ -23,7 +23,7 @@ use super::write::{WriteOptions, write_with_retries};
 use crate::clock::Clock;
 use crate::telemetry::metrics::{BACKUP_FAILURES, BACKUP_GAPS, BACKUP_TIMESTAMP};
 
-/// After this many intervals of the archiver, the node checks again that the newest moments have all their files.
+/// After this many intervals of the archiver, the node checks again that the newest restore points have all their files.
 const BASE_CHECK_INTERVALS: u32 = 10;
 /// Listing a long chain is costly, so the pause is also this many times as long as the check.
 const BASE_CHECK_IDLE_FACTOR: u32 = 100;
@@ -49,7 +49,7 @@ impl BackupSchedule {
         Pace::new(self.interval, self.shortest_pause())
     }
 
-    /// Without a base, no moment can be restored. So with an archiver, the first pauses are short.
+    /// Without a base, no restore point can be restored. So with an archiver, the first pauses are short.
     fn shortest_pause(&self) -> Duration {
         let of_archiver = self.archiver.as_ref().map_or(RETRY_PAUSE, |it| it.interval);
         of_archiver.min(self.interval).min(RETRY_PAUSE)

@@ -1,6 +1,6 @@
 //! Finds the states that fit a time, although a clock may have been wrong.
 //!
-//! The order of states comes from the log, and their times come from clocks. Say that a cluster stores moments from 8:00 to 12:00.
+//! The order of states comes from the log, and their times come from clocks. Say that a cluster stores restore points from 8:00 to 12:00.
 //! Then its clock goes back to 10:00, and a new period begins. Now each period has a state for 11:00, and nothing tells which
 //! clock was right. So both fit, and the user must choose. For 9:00 only the first one fits, and for 13:00 only the second.
 

@@ -38,7 +38,7 @@ pub(crate) struct WriteOptions {
     pub(crate) kind: BackupKind,
     /// Without keys, the backup is encrypted for those of the node that sends it.
     pub(crate) keys: Option<PublicKeys>,
-    /// Makes the backup a base of a chain. The backup adds its own moment and indexes.
+    /// Makes the backup a base of a chain. The backup adds its own time and indexes.
     pub(crate) link: Option<ChainLink>,
 }
 

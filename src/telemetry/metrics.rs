@@ -161,9 +161,9 @@ table! {
         "Scheduled backups that this node could not store.";
     BACKUP_DELETE_FAILURES = "durahub_backup_delete_failures_total", Counter, [],
         "Attempts to delete an old scheduled backup that have failed.";
-    BACKUP_MOMENT_AGE = "durahub_backup_moment_age_seconds", Gauge, [],
+    BACKUP_RESTORE_POINT_AGE = "durahub_backup_moment_age_seconds", Gauge, [],
         "Age of the newest restore point of the continuous backup. Without one: time since this node began to try. 0 unless the node leads the metadata.";
-    BACKUP_MOMENT_INTERVAL = "durahub_backup_moment_interval_seconds", Gauge, [],
+    BACKUP_RESTORE_POINT_INTERVAL = "durahub_backup_moment_interval_seconds", Gauge, [],
         "The setting backup.continuous, or 0 if this node has never led the metadata with it.";
     BACKUP_GAPS = "durahub_backup_gaps_total", Counter, [],
         "How often the continuous backup had to begin again with a full backup.";
@@ -232,7 +232,7 @@ impl Metrics {
         for name in [BACKUP_GAPS, BACKUP_LOG_BYTES, BACKUP_LOG_FAILURES] {
             drop(metrics::counter!(name));
         }
-        for name in [BACKUP_TIMESTAMP, BACKUP_MOMENT_AGE, BACKUP_MOMENT_INTERVAL] {
+        for name in [BACKUP_TIMESTAMP, BACKUP_RESTORE_POINT_AGE, BACKUP_RESTORE_POINT_INTERVAL] {
             drop(metrics::gauge!(name));
         }
         drop(metrics::histogram!(BACKUP_CUT_SECONDS));

@@ -20,7 +20,7 @@ use crate::partition::Partition;
 use crate::raft::batch::Batch;
 
 /// A node learns within this time that it may purge archived entries.
-const HOLD_PAUSE: Duration = Duration::from_secs(1);
+const RETAIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The logs of a cluster.
 #[derive(Clone)]
@@ -126,7 +126,7 @@ pub fn has_program_commands(entry: &CommittedEntry) -> bool {
 }
 
 /// Makes the logs of this node keep the entries that are not archived, unless the disk is almost full. Never returns.
-pub(crate) async fn hold_logs(
+pub(crate) async fn retain_logs(
     metadata: Partition,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
 ) {
@@ -137,6 +137,6 @@ pub(crate) async fn hold_logs(
         } else if let Some(record) = metadata.try_read_stale(ArchiveRecord::read) {
             node_log.set_archived(Some(record.indexes));
         }
-        tokio::time::sleep(HOLD_PAUSE).await;
+        tokio::time::sleep(RETAIN_PAUSE).await;
     }
 }

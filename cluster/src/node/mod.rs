@@ -48,7 +48,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::admin::AdminService;
-use crate::backup::log_source::{LogSource, hold_logs};
+use crate::backup::log_source::{LogSource, retain_logs};
 use crate::config::{NodeConfig, validate};
 use crate::controller::Controller;
 use crate::controller::checked_transport::CheckedTransport;
@@ -268,7 +268,7 @@ impl Node {
             tasks.push(tokio::spawn(damage.watch(session)));
         }
         if options.archives_logs {
-            tasks.push(tokio::spawn(hold_logs(
+            tasks.push(tokio::spawn(retain_logs(
                 groups[0].clone(),
                 Arc::clone(&options.disk_is_short),
             )));

@@ -35,7 +35,7 @@ pub struct Repair {
 /// Repairs an orchestration and some of its descendants, as [`Family::plan`](crate::repair::Family::plan) has chosen.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RepairFamily {
-    /// The orchestration. No parent holds its failure.
+    /// The orchestration. No parent delays its failure.
     #[prost(message, required, tag = "1")]
     pub at: InstanceKey,
     /// What happens to it and its descendants.

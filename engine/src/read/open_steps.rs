@@ -165,9 +165,9 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     let mut children = CHILDREN.with((at, generation)).limit(ROWS_MAX).values(view);
     children.retain(ChildRecord::is_open);
     // These may need a person, so they come first.
-    children.sort_by_key(|child| child.held_failure.is_none());
+    children.sort_by_key(|child| child.delayed_failure.is_none());
     for child in children.into_iter().take(STEPS_MAX) {
-        if let Some(handler) = child.handler().filter(|_| child.held_failure.is_some()) {
+        if let Some(handler) = child.handler().filter(|_| child.delayed_failure.is_some()) {
             steps.compensations.insert(child.instance.clone(), handler.clone());
         }
         steps.children.push(child.instance);

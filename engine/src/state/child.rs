@@ -41,7 +41,7 @@ pub struct ChildRecord {
     pub report: Option<Box<Report>>,
     /// The failure that the parent's code gets when the compensation of the child has finished. `has_result` is already true.
     #[prost(message, optional, boxed, tag = "8")]
-    pub held_failure: Option<Box<TaskFailureDetails>>,
+    pub delayed_failure: Option<Box<TaskFailureDetails>>,
     /// Set if an operator has asked that the child starts over after its compensation. The parent's code then gets no failure.
     #[prost(message, optional, boxed, tag = "9")]
     pub start_over: Option<Box<RepairPlan>>,
@@ -64,7 +64,7 @@ impl ChildRecord {
 
     /// Whether the code of the parent has yet to get the end of the child.
     pub(crate) fn is_open(&self) -> bool {
-        !self.has_result || self.held_failure.is_some()
+        !self.has_result || self.delayed_failure.is_some()
     }
 }
 

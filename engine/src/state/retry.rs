@@ -59,8 +59,8 @@ impl ActionKey {
 }
 
 impl Retry {
-    /// A held attempt looks at its orchestration again after this time.
-    pub(crate) const HOLD: i64 = LONGEST_BACKOFF;
+    /// A deferred attempt looks at its orchestration again after this time.
+    pub(crate) const DEFERRAL: i64 = LONGEST_BACKOFF;
 
     /// The backoff after a number of failures, without its jitter. It doubles with each failure.
     pub(crate) fn shortest_backoff(failures: u32) -> i64 {

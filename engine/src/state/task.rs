@@ -56,7 +56,7 @@ pub struct TaskRecord {
 }
 
 impl TaskRecord {
-    /// Number of the failed attempts that the server has held back.
+    /// Number of the failed attempts that the server has kept from the code.
     pub(crate) fn failures(&self) -> u32 {
         self.retry.as_ref().map_or(0, |it| it.failures)
     }

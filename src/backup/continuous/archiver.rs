@@ -13,7 +13,9 @@ use super::writer::Writer;
 use crate::backup::encryption::PublicKeys;
 use crate::backup::schedule::BackupSchedule;
 use crate::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
-use crate::telemetry::metrics::{BACKUP_CUT_SECONDS, BACKUP_LOG_FAILURES, BACKUP_MOMENT_INTERVAL};
+use crate::telemetry::metrics::{
+    BACKUP_CUT_SECONDS, BACKUP_LOG_FAILURES, BACKUP_RESTORE_POINT_INTERVAL,
+};
 
 /// Pause between two reads of the logs. A busy log would outgrow its bound within one interval.
 const READ_PAUSE: Duration = Duration::from_secs(1);
@@ -39,7 +41,7 @@ impl Archiver {
         origin: u32,
         coverage: &watch::Sender<Coverage>,
     ) {
-        gauge!(BACKUP_MOMENT_INTERVAL).set(self.interval);
+        gauge!(BACKUP_RESTORE_POINT_INTERVAL).set(self.interval);
         tokio::join!(
             self.archive_with_retries(schedule, origin, coverage),
             coverage::report(coverage, &self.source, &schedule.clock)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 
-use super::file::{Defect, FileSummary, HEADER_BYTES, LogFile, Moment};
+use super::file::{Defect, FileSummary, HEADER_BYTES, LogFile, RestorePoint};
 use crate::backup::buckets::is_archived;
 use crate::backup::location::Location;
 use crate::backup::manifest::{ChainLink, LastFile, format_millis};
@@ -41,15 +41,15 @@ pub(crate) struct Chain {
 
 /// How far a chain leads from a base.
 pub(crate) struct Reach {
-    /// `None` if no moment follows the base.
-    pub(crate) moment: Option<Moment>,
+    /// `None` if no restore point follows the base.
+    pub(crate) restore_point: Option<RestorePoint>,
     pub(crate) end: End,
 }
 
 /// Why a chain leads no further.
 pub(crate) enum End {
-    /// The chain ends, or its next moment is after the wanted time.
-    NoFurtherMoment,
+    /// The chain ends, or its next restore point is after the wanted time.
+    NoFurtherRestorePoint,
     NewStreak,
     /// The file with this number is of no use.
     Defect(u64, Defect),
@@ -94,7 +94,7 @@ impl Chain {
         Ok(self.parse(number, content).map(|file| file.summary().clone()))
     }
 
-    /// The time of a base in the order of this chain. A clock that is behind must not put a base before the moments that it contains.
+    /// The time of a base in the order of this chain. A clock that is behind must not put a base before the restore points that it contains.
     pub(crate) async fn millis_of(&self, base: &ChainLink) -> i64 {
         let mut millis = base.millis;
         // The chain can get further files between the choice of `after_file` and the cut of the base.
@@ -106,7 +106,9 @@ impl Chain {
             if number > base.after_file && !is_in_base {
                 break;
             }
-            millis = summary.moment.map_or(millis, |moment| moment.millis.max(millis));
+            millis = summary
+                .restore_point
+                .map_or(millis, |restore_point| restore_point.millis.max(millis));
         }
         millis
     }
@@ -142,34 +144,39 @@ impl Chain {
         Ok(file)
     }
 
-    /// Finds the last moment after `base`, and at or before `millis`. It is a binary search, so it may pass a damaged file.
+    /// Finds the last restore point after `base`, and at or before `millis`. It is a binary search, so it may pass a damaged file.
     pub(crate) async fn reach(&self, base: &ChainLink, millis: i64) -> anyhow::Result<Reach> {
         let mut reached = base.after_file;
-        let mut moment = None;
+        let mut restore_point = None;
         let (mut beyond, mut end) = match self.first_missing(base.after_file) {
             Some(number) => (number, End::Defect(number, Defect::Missing)),
-            None => (self.last() + 1, End::NoFurtherMoment),
+            None => (self.last() + 1, End::NoFurtherRestorePoint),
         };
         while reached + 1 < beyond {
             let middle = reached.midpoint(beyond);
             end = match self.summary(middle).await? {
                 Err(defect) => End::Defect(middle, defect),
                 Ok(summary) if summary.streak > base.after_file => End::NewStreak,
-                Ok(summary) if summary.moment.as_ref().is_some_and(|it| it.millis > millis) => {
-                    End::NoFurtherMoment
+                Ok(summary)
+                    if summary.restore_point.as_ref().is_some_and(|it| it.millis > millis) =>
+                {
+                    End::NoFurtherRestorePoint
                 }
                 Ok(summary) => {
                     reached = middle;
-                    moment = summary.moment;
+                    restore_point = summary.restore_point;
                     continue;
                 }
             };
             beyond = middle;
         }
-        Ok(Reach { moment: moment.filter(|moment| moment.follows(base)), end })
+        Ok(Reach {
+            restore_point: restore_point.filter(|restore_point| restore_point.follows(base)),
+            end,
+        })
     }
 
-    /// The error for a file that is of no use. `last_millis` is the last moment that does not need the file.
+    /// The error for a file that is of no use. `last_millis` is the last restore point that does not need the file.
     pub(crate) fn broken(&self, number: u64, defect: &Defect, last_millis: i64) -> anyhow::Error {
         let time = format_millis(last_millis);
         anyhow!(
@@ -189,8 +196,8 @@ impl Chain {
     }
 }
 
-impl Moment {
-    /// Whether the moment has a later state than this base. The first files after a base may have earlier moments.
+impl RestorePoint {
+    /// Whether the restore point has a later state than this base. The first files after a base may have earlier restore points.
     pub(crate) fn follows(&self, base: &ChainLink) -> bool {
         is_before(&base.indexes, &self.indexes)
     }
@@ -209,13 +216,13 @@ mod tests {
 
     /// The backup begins after file 1. The clock is ahead for file 2, and goes back before the cut of the backup.
     #[tokio::test]
-    async fn a_base_is_never_before_a_moment_that_it_contains() {
+    async fn a_base_is_never_before_a_restore_point_that_it_contains() {
         let directory = tempfile::tempdir().unwrap();
         let name = chain_name(1, 1);
         let location = Location::parse(directory.path().to_str().unwrap()).unwrap().child(&name);
         for (number, millis) in [(1, 100), (2, 9000), (3, 9500)] {
             let (chain, indexes) = (name.clone(), vec![10 * number]);
-            let moment = Moment {
+            let restore_point = RestorePoint {
                 file: number,
                 millis,
                 command_time: 0,
@@ -227,7 +234,7 @@ mod tests {
                 number,
                 streak: 1,
                 indexes,
-                moment: Some(moment),
+                restore_point: Some(restore_point),
                 ..FileSummary::default()
             };
             let content = encode(summary, Vec::new(), &PublicKeys::default()).unwrap();

@@ -1,4 +1,4 @@
-//! What can be restored by now. The archiver knows the moments and the schedule knows the bases, and a restore needs both.
+//! What can be restored by now. The archiver knows the restore points and the schedule knows the bases, and a restore needs both.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::backup::manifest::{BaseMark, LastFile};
 use crate::clock::Clock;
-use crate::telemetry::metrics::BACKUP_MOMENT_AGE;
+use crate::telemetry::metrics::BACKUP_RESTORE_POINT_AGE;
 
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -45,7 +45,7 @@ pub(crate) struct Coverage {
     /// The streak has all changes up to this time.
     archived_until: Option<i64>,
     /// The newest state that can be restored was still current at this time.
-    pub(super) newest_moment: Option<i64>,
+    pub(super) newest_restore_point: Option<i64>,
 }
 
 impl Coverage {
@@ -67,22 +67,22 @@ impl Coverage {
         if let (Some(streak), Some(base)) = (&self.streak, &self.base)
             && streak.continues(base)
         {
-            self.newest_moment = self.archived_until.or(self.newest_moment);
+            self.newest_restore_point = self.archived_until.or(self.newest_restore_point);
         }
     }
 }
 
-/// Shows the age of the newest moment in the status and in a metric, until the future is dropped.
+/// Shows the age of the newest restore point in the status and in a metric, until the future is dropped.
 pub(super) async fn report(coverage: &watch::Sender<Coverage>, source: &LogSource, clock: &Clock) {
     let _end = EndOfReports(source);
     let began = Instant::now();
     loop {
         let age = |millis: i64| (clock.now_millis() - millis).max(0) as u64 / 1000;
-        let moment_age = coverage.borrow().newest_moment.map(age);
-        source.report(Some(ContinuousBackup { moment_age }));
-        // The alert must also fire if there never was a moment.
-        gauge!(BACKUP_MOMENT_AGE)
-            .set(moment_age.unwrap_or_else(|| began.elapsed().as_secs()) as f64);
+        let restore_point_age = coverage.borrow().newest_restore_point.map(age);
+        source.report(Some(ContinuousBackup { moment_age: restore_point_age }));
+        // The alert must also fire if there never was a restore point.
+        gauge!(BACKUP_RESTORE_POINT_AGE)
+            .set(restore_point_age.unwrap_or_else(|| began.elapsed().as_secs()) as f64);
         tokio::time::sleep(REPORT_PAUSE).await;
     }
 }
@@ -92,6 +92,6 @@ struct EndOfReports<'a>(&'a LogSource);
 impl Drop for EndOfReports<'_> {
     fn drop(&mut self) {
         self.0.report(None);
-        gauge!(BACKUP_MOMENT_AGE).set(0.0);
+        gauge!(BACKUP_RESTORE_POINT_AGE).set(0.0);
     }
 }

@@ -42,27 +42,28 @@ pub(crate) struct FileSummary {
     pub(crate) streak: u64,
     /// The index of each group's last entry, in this file or before it.
     pub(crate) indexes: Vec<u64>,
-    /// The last moment of the streak, at the end of this file or of an earlier one.
-    pub(crate) moment: Option<Moment>,
+    /// The last restore point of the streak, at the end of this file or of an earlier one.
+    #[serde(rename = "moment")]
+    pub(crate) restore_point: Option<RestorePoint>,
 }
 
 /// A state that can be restored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Moment {
-    /// The number of the file that ends at this moment.
+pub(crate) struct RestorePoint {
+    /// The number of the file that ends at this restore point.
     pub(crate) file: u64,
     /// Milliseconds since the Unix epoch.
     pub(crate) millis: i64,
-    /// No command has a later time, in nanoseconds. After a clock was ahead, it is later than the moment.
+    /// No command has a later time, in nanoseconds. After a clock was ahead, it is later than the restore point.
     pub(crate) command_time: i64,
     pub(crate) indexes: Vec<u64>,
     pub(crate) state_hashes: Vec<u64>,
 }
 
 impl FileSummary {
-    /// The moment at which this file ends, if it ends at one.
-    pub(crate) fn own_moment(&self) -> Option<&Moment> {
-        self.moment.as_ref().filter(|moment| moment.file == self.number)
+    /// The restore point at which this file ends, if it ends at one.
+    pub(crate) fn own_restore_point(&self) -> Option<&RestorePoint> {
+        self.restore_point.as_ref().filter(|restore_point| restore_point.file == self.number)
     }
 
     pub(super) fn as_last_file(&self) -> LastFile {
@@ -183,15 +184,18 @@ mod tests {
     #[test]
     fn the_largest_header_fits_and_each_changed_byte_is_found() {
         let numbers = vec![u64::MAX; 129];
-        let moment = Moment {
+        let restore_point = RestorePoint {
             file: 1,
             millis: 2,
             command_time: 3,
             indexes: numbers.clone(),
             state_hashes: numbers.clone(),
         };
-        let summary =
-            FileSummary { indexes: numbers, moment: Some(moment), ..FileSummary::default() };
+        let summary = FileSummary {
+            indexes: numbers,
+            restore_point: Some(restore_point),
+            ..FileSummary::default()
+        };
         let keys = PublicKeys::default();
         assert!(encode(summary, Vec::new(), &keys).unwrap().len() < HEADER_BYTES as usize);
 

@@ -1,7 +1,7 @@
 //! Continuous backups: between two full backups, the cluster stores its committed log.
 //!
 //! - A *chain* is a directory of numbered files, which together have the log of one cluster.
-//! - A *moment* is a consistent position in the logs of all groups. Most files end at one.
+//! - A *restore point* is a consistent position in the logs of all groups. Most files end at one.
 //! - A *streak* is a part of a chain that lacks no entry. After an outage beyond the bound of the log, a new streak begins.
 //! - A *base* is a scheduled backup from which a streak leads on. Its manifest has a link to the chain.
 //!

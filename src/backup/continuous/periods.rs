@@ -6,13 +6,13 @@ use futures::TryStreamExt as _;
 use tokio::task::spawn_blocking;
 
 use super::chain::{Chain, End};
-use super::file::{Defect, Moment};
+use super::file::{Defect, RestorePoint};
 use super::lineage::{self, Base, BasedChain};
 use crate::backup::encryption::SecretKeys;
 use crate::backup::manifest::ChainLink;
 use crate::backup::read::{Inventory, StoredBackup};
 
-/// A time without a gap in which the moments of one chain can be restored.
+/// A time without a gap in which the restore points of one chain can be restored.
 pub(crate) struct Period {
     pub(crate) chain: Chain,
     /// In the order of the log. There is at least one.
@@ -21,7 +21,7 @@ pub(crate) struct Period {
     pub(crate) last_millis: i64,
     /// Set if the period ends at a missing or damaged file.
     pub(crate) problem: Option<anyhow::Error>,
-    last_moment: Option<Moment>,
+    last_restore_point: Option<RestorePoint>,
 }
 
 /// Returns the periods that begin at the backups of an inventory. Those of each chain are in the order of its log.
@@ -52,7 +52,8 @@ impl Period {
     async fn from_base(chain: &Chain, base: &Base) -> anyhow::Result<Period> {
         let base_millis = chain.millis_of(&base.link).await;
         let reach = chain.reach(&base.link, i64::MAX).await?;
-        let last_millis = reach.moment.as_ref().map_or(base_millis, |moment| moment.millis);
+        let last_millis =
+            reach.restore_point.as_ref().map_or(base_millis, |restore_point| restore_point.millis);
         let problem = match &reach.end {
             End::Defect(number, defect) => Some(chain.broken(*number, defect, last_millis)),
             _ => None,
@@ -64,12 +65,16 @@ impl Period {
             first_millis: base_millis.min(last_millis),
             last_millis,
             problem,
-            last_moment: reach.moment,
+            last_restore_point: reach.restore_point,
         })
     }
 
     fn add(&mut self, base: &Base) {
-        if !self.last_moment.as_ref().is_some_and(|moment| moment.follows(&base.link)) {
+        if !self
+            .last_restore_point
+            .as_ref()
+            .is_some_and(|restore_point| restore_point.follows(&base.link))
+        {
             self.last_millis = self.last_millis.max(base.link.millis);
         }
         self.bases.push(base.clone());
@@ -84,7 +89,9 @@ impl Period {
     }
 
     fn last_file(&self) -> u64 {
-        self.last_moment.as_ref().map_or_else(|| self.first_base().after_file, |moment| moment.file)
+        self.last_restore_point
+            .as_ref()
+            .map_or_else(|| self.first_base().after_file, |restore_point| restore_point.file)
     }
 
     /// Size of the files of the chain in this period.
@@ -102,14 +109,16 @@ impl Period {
             let check = spawn_blocking(move || {
                 let file = file?;
                 match file.entries(keys.as_ref()) {
-                    Ok(_) | Err(Defect::NeedsKey) => Ok(file.summary().moment.clone()),
+                    Ok(_) | Err(Defect::NeedsKey) => Ok(file.summary().restore_point.clone()),
                     Err(defect) => Err(defect),
                 }
             });
-            let moment =
+            let restore_point =
                 check.await?.map_err(|defect| self.chain.broken(number, &defect, reached))?;
-            if let Some(moment) = moment.filter(|moment| moment.follows(self.first_base())) {
-                reached = moment.millis;
+            if let Some(restore_point) =
+                restore_point.filter(|restore_point| restore_point.follows(self.first_base()))
+            {
+                reached = restore_point.millis;
             }
         }
         self.problem.take().map_or(Ok(()), Err)

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 use super::archiver::Archiver;
 use super::chain::{Chain, chain_name, file_name};
 use super::coverage::{Coverage, Streak};
-use super::file::{self, Defect, Entries, FileSummary, Moment};
+use super::file::{self, Defect, Entries, FileSummary, RestorePoint};
 use crate::backup::buckets::is_archived;
 use crate::backup::encryption::PublicKeys;
 use crate::backup::manifest::{CLOCK_TOLERANCE_MILLIS, NANOS_PER_MILLI};
@@ -26,7 +26,7 @@ use crate::backup::record::Record;
 use crate::backup::schedule::BackupSchedule;
 use crate::telemetry::metrics::{BACKUP_GAPS, BACKUP_LOG_BYTES};
 
-/// Entries of this size become a file without waiting for the next moment.
+/// Entries of this size become a file without waiting for the next restore point.
 const FILE_BYTES: usize = 4 << 20;
 /// One read of all groups returns about this much at most.
 const READ_BYTES: u64 = 16 << 20;
@@ -54,7 +54,7 @@ pub(super) struct Writer<'a> {
     /// The entries after the stored file that were read so far, and their size.
     entries: Entries,
     bytes: usize,
-    /// Whether the rows may have changed since the last stored moment.
+    /// Whether the rows may have changed since the last stored restore point.
     has_changes: bool,
 }
 
@@ -67,7 +67,9 @@ impl<'a> Writer<'a> {
         coverage: &'a watch::Sender<Coverage>,
     ) -> anyhow::Result<Writer<'a>> {
         let record = Record::read(&archiver.source).await?;
-        coverage.send_modify(|it| it.newest_moment = it.newest_moment.or(record.newest_moment));
+        coverage.send_modify(|it| {
+            it.newest_restore_point = it.newest_restore_point.or(record.newest_restore_point)
+        });
         let mut writer = Writer {
             archiver,
             schedule,
@@ -75,7 +77,7 @@ impl<'a> Writer<'a> {
             coverage,
             entries: vec![Vec::new(); record.stored.indexes.len()],
             bytes: 0,
-            has_changes: record.stored.own_moment().is_none(),
+            has_changes: record.stored.own_restore_point().is_none(),
             record,
         };
         match writer.record.stored.number {
@@ -229,7 +231,7 @@ impl<'a> Writer<'a> {
         self.record.idle_until = None;
         let indexes = self.archiver.source.begin().await?;
         let summary = self.next_summary();
-        Ok(FileSummary { streak: summary.number, indexes, moment: None, ..summary })
+        Ok(FileSummary { streak: summary.number, indexes, restore_point: None, ..summary })
     }
 
     /// Reads the next entries, and stores them if they fill a file. Returns true if hardly any were new.
@@ -244,7 +246,7 @@ impl<'a> Writer<'a> {
         Ok(has_caught_up)
     }
 
-    /// Stores all entries up to a cut, which thus becomes a moment. An idle cluster stores nothing.
+    /// Stores all entries up to a cut, which thus becomes a restore point. An idle cluster stores nothing.
     pub(super) async fn store_up_to(&mut self, cut: &Cut) -> anyhow::Result<()> {
         let positions: Vec<_> = cut.sources.iter().filter_map(|source| source.position).collect();
         let indexes: Vec<_> = positions.iter().map(|position| position.index).collect();
@@ -259,21 +261,21 @@ impl<'a> Writer<'a> {
             }
         }
         let millis = cut.time / NANOS_PER_MILLI;
-        // A restore searches a streak by time, so its moments must be in order, also if the clocks of two leaders differ a little.
-        let last_millis = self.record.stored.moment.as_ref().map(|last| last.millis);
+        // A restore searches a streak by time, so its restore points must be in order, also if the clocks of two leaders differ a little.
+        let last_millis = self.record.stored.restore_point.as_ref().map(|last| last.millis);
         if self.latest_time().is_some_and(|latest| latest > millis + CLOCK_TOLERANCE_MILLIS) {
             return self.give_up_streak("the clock has gone back").await;
         }
         if self.has_changes {
             let summary = self.next_summary();
-            let moment = Moment {
+            let restore_point = RestorePoint {
                 file: summary.number,
                 millis: last_millis.map_or(millis, |last| millis.max(last + 1)),
                 command_time: positions.iter().map(|it| it.time).fold(cut.time, i64::max),
                 indexes,
                 state_hashes: positions.iter().map(|it| it.state_hash).collect(),
             };
-            self.store(FileSummary { moment: Some(moment), ..summary }).await?;
+            self.store(FileSummary { restore_point: Some(restore_point), ..summary }).await?;
         } else {
             self.check_last_file().await?;
             self.note_idle_time(millis).await?;
@@ -284,11 +286,12 @@ impl<'a> Writer<'a> {
 
     /// The latest time that a clock has shown at a cut of this streak.
     fn latest_time(&self) -> Option<i64> {
-        let of_moment = self.record.stored.moment.as_ref().map(|moment| moment.millis);
-        of_moment.into_iter().chain(self.record.idle_until).max()
+        let of_restore_point =
+            self.record.stored.restore_point.as_ref().map(|restore_point| restore_point.millis);
+        of_restore_point.into_iter().chain(self.record.idle_until).max()
     }
 
-    /// An idle cluster stores no moments. Without this time, it could not tell that its clock has gone back.
+    /// An idle cluster stores no restore points. Without this time, it could not tell that its clock has gone back.
     async fn note_idle_time(&mut self, millis: i64) -> anyhow::Result<()> {
         if self.latest_time().is_none_or(|latest| millis >= latest + IDLE_NOTE_MILLIS) {
             self.record.idle_until = Some(millis);
@@ -351,7 +354,7 @@ impl<'a> Writer<'a> {
         self.upload(summary).await
     }
 
-    /// A write creates its directory. Without this check, an emptied location would get moments that nobody can restore.
+    /// A write creates its directory. Without this check, an emptied location would get restore points that nobody can restore.
     async fn check_last_file(&self) -> anyhow::Result<()> {
         let directory = self.schedule.location.child(&self.record.stored.chain);
         let name = file_name(self.record.stored.number);
@@ -381,7 +384,7 @@ impl<'a> Writer<'a> {
     async fn confirm(&mut self, summary: FileSummary) -> anyhow::Result<()> {
         self.entries = vec![Vec::new(); summary.indexes.len()];
         self.bytes = 0;
-        self.has_changes = summary.own_moment().is_none();
+        self.has_changes = summary.own_restore_point().is_none();
         self.record.stored = summary;
         self.record.next = None;
         self.write_record().await?;
@@ -400,14 +403,14 @@ impl<'a> Writer<'a> {
                 time_before: self.record.time_before_streak,
             });
             coverage.last_file = *number;
-            if let Some(moment) = self.record.stored.own_moment() {
-                coverage.set_archived_until(moment.millis);
+            if let Some(restore_point) = self.record.stored.own_restore_point() {
+                coverage.set_archived_until(restore_point.millis);
             }
         });
     }
 
     async fn write_record(&mut self) -> anyhow::Result<()> {
-        self.record.newest_moment = self.coverage.borrow().newest_moment;
+        self.record.newest_restore_point = self.coverage.borrow().newest_restore_point;
         self.record.write(&self.archiver.source).await
     }
 }

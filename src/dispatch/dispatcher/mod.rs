@@ -35,8 +35,8 @@ use crate::telemetry::spans::ItemOutcome;
 
 /// The dispatcher pauses after it has moved this many items to limit queues. A new limit can apply to a million waiting
 /// items, and other tasks need the thread too.
-const HOLD_BACK_BATCH: usize = 128;
-const HOLD_BACK_PAUSE: Duration = Duration::from_millis(1);
+const SET_ASIDE_BATCH: usize = 128;
+const SET_ASIDE_PAUSE: Duration = Duration::from_millis(1);
 
 /// What [`Dispatcher::dispatch_ready`] does next, after it has released the lock of the queue.
 enum Step {
@@ -189,14 +189,14 @@ impl Dispatcher {
     /// Sends ready items of a task hub until no worker can accept another one. Then the function reports to the
     /// gateways how much credit this node needs or returns. Credit is the right to send items to a worker.
     pub(crate) fn dispatch_ready(self: &Arc<Self>, hub: HubId) {
-        let mut held_back = 0;
+        let mut not_sent = 0;
         loop {
             let is_paused = self.is_paused();
-            match self.queues.with_hub(hub, |queue| self.next_step(queue, is_paused, held_back)) {
+            match self.queues.with_hub(hub, |queue| self.next_step(queue, is_paused, not_sent)) {
                 Step::Handle(events) => {
                     events.into_iter().for_each(|it| self.handle_event(hub, it))
                 }
-                Step::Send(to) => held_back += usize::from(self.send_item(hub, to, None).is_err()),
+                Step::Send(to) => not_sent += usize::from(self.send_item(hub, to, None).is_err()),
                 // After a pause or a resume in the meantime, the requests for credit would be wrong.
                 Step::Stop if is_paused == self.is_paused() => return,
                 Step::Stop | Step::LookAgain => {}
@@ -204,13 +204,13 @@ impl Dispatcher {
         }
     }
 
-    fn next_step(&self, queue: &mut HubQueue, is_paused: bool, held_back: usize) -> Step {
+    fn next_step(&self, queue: &mut HubQueue, is_paused: bool, not_sent: usize) -> Step {
         // Events come first, because they can end a stream or free a permit.
         if !queue.events.is_empty() {
             return Step::Handle(std::mem::take(&mut queue.events));
         }
-        if held_back == HOLD_BACK_BATCH {
-            queue.resume_at.get_or_insert(queue.now.uptime + HOLD_BACK_PAUSE);
+        if not_sent == SET_ASIDE_BATCH {
+            queue.resume_at.get_or_insert(queue.now.uptime + SET_ASIDE_PAUSE);
             return Step::Stop;
         }
         if !is_paused && let Some(assignment) = queue.assign(self.queues.next_id()) {

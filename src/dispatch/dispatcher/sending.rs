@@ -27,7 +27,7 @@ use crate::policy::message_sizes::FRAMING_BYTES;
 const DAMAGE_PAUSE: Duration = Duration::from_secs(600);
 
 /// The reason why an item was not sent: it has no permit, it belongs to another app, or its task hub is frozen.
-pub(crate) struct HeldBack;
+pub(crate) struct NotSent;
 
 impl Dispatcher {
     /// Sends an assigned item, or ends its delivery. `expected` is the event of a speculative turn.
@@ -36,7 +36,7 @@ impl Dispatcher {
         hub: HubId,
         to: Assignment,
         expected: Option<&ExpectedEvent>,
-    ) -> Result<(), HeldBack> {
+    ) -> Result<(), NotSent> {
         self.continue_item(hub, to, expected, &Progress::default())
     }
 
@@ -46,7 +46,7 @@ impl Dispatcher {
         to: Assignment,
         expected: Option<&ExpectedEvent>,
         progress: &Progress,
-    ) -> Result<(), HeldBack> {
+    ) -> Result<(), NotSent> {
         let partition = self.partitions.of(hub, to.key.instance());
         // Without a quorum, a lease expires although a gateway keeps its result.
         let may_have_result = to.has_expired && self.terms.has_recently_lacked_quorum(partition);
@@ -59,7 +59,7 @@ impl Dispatcher {
         let found = partition.try_read_stale(|rows| {
             // The queue learns of a freeze a moment after the partition.
             if read::hub_frozen(&EngineView(rows), hub) {
-                return Err(HeldBack);
+                return Err(NotSent);
             }
             let limited =
                 limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, &to.key, &it));
@@ -83,10 +83,10 @@ impl Dispatcher {
                 if let Some(caller) = http_caller
                     && !self.queues.with_hub(hub, |queue| queue.require_orchestrator(&to, &caller))
                 {
-                    return Err(HeldBack);
+                    return Err(NotSent);
                 }
                 if limited.is_some_and(|limited| !self.limiter.use_permit(&to, limited)) {
-                    return Err(HeldBack);
+                    return Err(NotSent);
                 }
                 self.send_message(hub, &to, work, item, options.now);
             }

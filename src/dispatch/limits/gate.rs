@@ -141,7 +141,7 @@ impl Limiter {
             _ => LimitQueueKey::parked(partition, kind),
         };
         let queue = Arc::new(queue);
-        self.queues.with_hub(hub, |it| it.hold_back(to, queue.clone()));
+        self.queues.with_hub(hub, |it| it.set_aside(to, queue.clone()));
         permits.waiting.lock().add((hub, queue));
         permits.wake_keeper();
         false

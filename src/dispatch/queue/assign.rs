@@ -191,10 +191,10 @@ impl HubQueue {
     }
 
     /// Ends the delivery of an item that was not sent, and lets the item wait for a limit.
-    pub(crate) fn hold_back(&mut self, to: &Assignment, queue: Arc<LimitQueueKey>) {
+    pub(crate) fn set_aside(&mut self, to: &Assignment, queue: Arc<LimitQueueKey>) {
         let Some(lease) = self.leases.find_mut(&to.key, to.lease) else { return };
         if to.has_expired {
-            lease.item.earlier_mut().is_held_back = true;
+            lease.item.earlier_mut().was_set_aside = true;
         }
         lease.item.set_limit_queue(Some(queue));
         self.end_delivery(&to.key, to.lease, Cause::Resend);

@@ -38,7 +38,7 @@ impl HubQueue {
         if lease.id != id {
             // An item whose expired delivery still has the permit is not sent. It returns to its queue in a moment.
             let earlier = lease.item.earlier();
-            let waits_for_this_result = earlier.is_held_back && earlier.expired_lease == Some(id);
+            let waits_for_this_result = earlier.was_set_aside && earlier.expired_lease == Some(id);
             return match lease.delivery {
                 None if waits_for_this_result => ClaimResult::InProgress,
                 _ => ClaimResult::Stale,

@@ -20,7 +20,7 @@
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
 //! - [`backups`]: backup, restore, and the recovery from a lost majority;
-//! - [`continuous_backups`]: moments beside faults, and outages of the location;
+//! - [`continuous_backups`]: restore points beside faults, and outages of the location;
 //! - [`repartition`]: restores into another number of partitions;
 //! - [`upgrade`]: a rolling upgrade and a rollback;
 //! - [`idle`]: CPU time and memory of an idle cluster (run by hand).

@@ -26,16 +26,16 @@ async fn list(server: &TestServer, location: &Path) -> Vec<Value> {
     serde_json::from_value(list.code(0).json()).unwrap()
 }
 
-/// Starts an instance, and returns the time of a stored moment that has it.
-async fn add_moment(server: &TestServer, location: &Path, id: &str) -> String {
+/// Starts an instance, and returns the time of a stored restore point that has it.
+async fn add_restore_point(server: &TestServer, location: &Path, id: &str) -> String {
     server.client().start(id, "Greet", "\"Ann\"").await;
     let acknowledged = SystemTime::now();
-    until("a later moment is stored", async || {
+    until("a later restore point is stored", async || {
         let backups = list(server, location).await;
         let newest = backups.iter().rev().find_map(|it| it["restorable"]["until"].as_str());
         let later = newest.filter(|it| humantime::parse_rfc3339(it).unwrap() > acknowledged);
         if later.is_none() {
-            // A cut just before the acknowledgement may have the instance, and an idle node stores no further moment.
+            // A cut just before the acknowledgement may have the instance, and an idle node stores no further restore point.
             server.client().raise(id, "noise", "").await;
         }
         later.map(str::to_owned)
@@ -74,7 +74,7 @@ fn directories(location: &Path, part: &str) -> Vec<PathBuf> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
+async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_restore_point() {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path();
     let mut server = start(location, &[]).await;
@@ -83,10 +83,10 @@ async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
     server.client().wait("a").await;
     let history = server.client().history("a").await;
     worker.stop().await;
-    let before = add_moment(&server, location, "b").await;
+    let before = add_restore_point(&server, location, "b").await;
     line(&server, "instance purge a").await.code(0);
     server.restart().await;
-    add_moment(&server, location, "c").await;
+    add_restore_point(&server, location, "c").await;
     server.kill9();
 
     let [base] = &directories(location, "scheduled")[..] else {
@@ -111,7 +111,7 @@ async fn restore_returns_to_the_time_before_a_purge_or_to_the_newest_moment() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
+async fn idle_node_stores_nothing_and_its_restore_point_stays_fresh() {
     let directory = tempfile::tempdir().unwrap();
     let server = start(directory.path(), &[]).await;
     let cuts = async || server.metric("durahub_backup_cut_seconds_count").await;
@@ -120,21 +120,21 @@ async fn idle_node_stores_nothing_and_its_moment_stays_fresh() {
     let (files, first) = (names(chain), cuts().await);
     until("three more cuts are done", async || cuts().await >= first + 3.0).await;
     assert_eq!(names(chain), files);
-    until("the status shows a fresh moment", async || {
+    until("the status shows a fresh restore point", async || {
         let status = line(&server, "cluster status --output=json").await.code(0).json();
         status["continuousBackup"]["momentAgeSeconds"].as_u64().is_some_and(|age| age <= 1)
     })
     .await;
     assert!(line(&server, "cluster status").await.out.contains("the newest restore point is "));
 
-    // Nothing has changed since the last moment, so a manual backup is the newest state.
+    // Nothing has changed since the last restore point, so a manual backup is the newest state.
     let manual = back_up(&server, directory.path()).await;
     assert!(try_restore(directory.path(), &[]).await.1.code(0).out.contains(text(&manual)));
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs() {
+async fn encrypted_restore_point_is_restored_into_other_partitions_and_fewer_task_hubs() {
     let directory = tempfile::tempdir().unwrap();
     let location = &directory.path().join("backups");
     let (key, public_key) = new_key(directory.path(), "key");
@@ -142,7 +142,7 @@ async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs(
     line(&server, "hub create orders").await.code(0);
     line(&server, "hub create mails").await.code(0);
     server.client_in("orders").start("order", "Greet", "").await;
-    add_moment(&server, location, "a").await;
+    add_restore_point(&server, location, "a").await;
     server.kill9();
 
     for file in directories(&directories(location, "chain")[0], ".log") {
@@ -166,13 +166,13 @@ async fn encrypted_moment_is_restored_into_other_partitions_and_fewer_task_hubs(
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
+async fn missing_or_damaged_file_is_named_with_the_last_restore_point_before_it() {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path();
     let mut server = start(location, &[]).await;
-    let good = add_moment(&server, location, "a").await;
-    add_moment(&server, location, "b").await;
-    add_moment(&server, location, "c").await;
+    let good = add_restore_point(&server, location, "a").await;
+    add_restore_point(&server, location, "b").await;
+    add_restore_point(&server, location, "c").await;
     server.kill9();
 
     let millis = humantime::parse_rfc3339(&good)
@@ -181,10 +181,10 @@ async fn missing_or_damaged_file_is_named_with_the_last_moment_before_it() {
         .unwrap()
         .as_millis();
     let files = directories(&directories(location, "chain")[0], ".log");
-    let has_moment = |file: &PathBuf| {
+    let has_restore_point = |file: &PathBuf| {
         String::from_utf8_lossy(&fs::read(file).unwrap()).contains(&format!("\"millis\":{millis}"))
     };
-    let file = &files[files.iter().position(has_moment).unwrap() + 1];
+    let file = &files[files.iter().position(has_restore_point).unwrap() + 1];
     let whole = fs::read(file).unwrap();
     let other = fs::read(&files[0]).unwrap();
     let other_state = with_other_state_hash(&whole);
@@ -221,7 +221,7 @@ async fn running_node_replaces_a_deleted_base() {
     let directory = tempfile::tempdir().unwrap();
     let location = directory.path();
     let server = start(location, &[]).await;
-    add_moment(&server, location, "a").await;
+    add_restore_point(&server, location, "a").await;
     fs::remove_dir_all(&directories(location, "scheduled")[0]).unwrap();
     // The node looks after ten intervals.
     let has_new_base = async || server.log_lines("stored a scheduled backup").len() == 2;
@@ -246,11 +246,11 @@ async fn copy_of_an_older_directory_begins_another_chain_and_a_restore_asks() {
     let directory = tempfile::tempdir().unwrap();
     let (location, copy) = (&directory.path().join("backups"), directory.path().join("copy"));
     let mut server = start(location, &["--backup-keep=1"]).await;
-    let early = add_moment(&server, location, "a").await;
+    let early = add_restore_point(&server, location, "a").await;
     server.kill9();
     harness::platform::copy_directory(&server.data_dir(), &copy);
     server.restart().await;
-    add_moment(&server, location, "b").await;
+    add_restore_point(&server, location, "b").await;
     server.kill9();
     let first = directories(location, "chain").remove(0);
 
@@ -258,7 +258,7 @@ async fn copy_of_an_older_directory_begins_another_chain_and_a_restore_asks() {
     harness::platform::copy_directory(&copy, &server.data_dir());
     server.restart().await;
     server.wait_for_log("the log does not continue this chain").await;
-    let late = add_moment(&server, location, "c").await;
+    let late = add_restore_point(&server, location, "c").await;
     assert_eq!(server.metric("durahub_backup_gaps_total").await, 1.0);
     server.kill9();
 
@@ -285,9 +285,9 @@ async fn retention_deletes_the_files_that_no_kept_backup_needs() {
     let location = directory.path();
     let mut server = start(location, &["--backup-every=2s", "--backup-keep=2"]).await;
     let chain = directories(location, "chain").remove(0);
-    add_moment(&server, location, "a").await;
+    add_restore_point(&server, location, "a").await;
     until("the first file is deleted", async || !chain.join("0000000001.log").exists()).await;
-    add_moment(&server, location, "b").await;
+    add_restore_point(&server, location, "b").await;
     server.kill9();
     run(&server, &["backup", "verify", "--from", text(location)]).await.code(0);
     assert_eq!(restored(location, &[]).await, "ab");
@@ -299,7 +299,7 @@ async fn retention_deletes_the_files_that_no_kept_backup_needs() {
     // The node does not wait for a chain that it has deleted itself.
     server.options_mut().args.push("--backup-continuous=1s".into());
     server.restart().await;
-    add_moment(&server, location, "c").await;
+    add_restore_point(&server, location, "c").await;
 }
 
 /// Never replace this archive. A release that changes the format or the engine adds its own.
@@ -308,7 +308,7 @@ async fn archive_of_command_set_12_is_restored() {
     let holder = TestServer::prepare(ServerOptions::default());
     holder.unpack("tests/server/data_directory/formats/continuous-12.tar.gz");
     let location = holder.data_dir().with_file_name("backups");
-    // The restore compares the state hashes of each moment, which cover every changed row.
+    // The restore compares the state hashes of each restore point, which cover every changed row.
     let (mut server, output) = try_restore(&location, &[]).await;
     assert!(output.code(0).out.contains("has reached 2027-01-03T03:03:41.471Z"));
     server.restart().await;

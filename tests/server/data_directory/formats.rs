@@ -291,10 +291,10 @@ async fn assert_has_operator_results(server: &TestServer) {
 }
 
 /// Waits until the continuous backup in the directory `backups` has all changes so far.
-async fn wait_for_moment(server: &TestServer, directory: &Path) {
+async fn wait_for_restore_point(server: &TestServer, directory: &Path) {
     let now = SystemTime::now();
-    until("a later moment is stored", async || {
-        // An idle node stores no moment.
+    until("a later restore point is stored", async || {
+        // An idle node stores no restore point.
         signal(&server.client_in("operated"), "@noise@key").await;
         let mut list = Command::new(server.command().get_program());
         list.args(["backup", "list", "--from=backups", "--output=json"]).current_dir(directory);
@@ -387,7 +387,7 @@ async fn write_files() {
         }
     }
     if is_continuous {
-        wait_for_moment(&server, &directory).await;
+        wait_for_restore_point(&server, &directory).await;
     }
     let lines = read_everything(&server).await.into_iter();
     let lines = lines.map(|(name, bytes)| format!("{name} {}\n", BASE64_STANDARD.encode(bytes)));

@@ -121,7 +121,7 @@ impl Plan<'_> {
                 ..Default::default()
             });
         let mut children = self.attach_deferred_children(at, &mut record);
-        self.release_held_failures(&mut record, &mut children);
+        self.release_delayed_failures(&mut record, &mut children);
         let count = |is_open: fn(&ChildRecord) -> bool| {
             children.iter().filter(|(_, it)| is_open(it)).count() as u32
         };

@@ -258,7 +258,7 @@ fn update_child(
     }
     *known = handler;
     if is_stopped && !child.handler().is_some_and(HandlerRef::is_due) {
-        child.held_failure.iter_mut().for_each(|failure| forbid_retry(failure));
+        child.delayed_failure.iter_mut().for_each(|failure| forbid_retry(failure));
     }
     plan.release_if_settled(&item, &mut record, &mut child);
     plan.push(Event::ChildWritten { item, child });

@@ -29,14 +29,14 @@ impl Plan<'_> {
         failure: TaskFailureDetails,
     ) {
         if self.has(Feature::AwaitedCompensations) {
-            child.held_failure = Some(Box::new(failure));
+            child.delayed_failure = Some(Box::new(failure));
             self.release_if_settled(item, record, child);
         } else {
             self.add_event(&item.at, record, answer(child.task_id, None, Some(failure)));
         }
     }
 
-    /// Passes a held failure on, unless the parent must still wait. The caller must write `child`.
+    /// Passes a delayed failure on, unless the parent must still wait. The caller must write `child`.
     pub(crate) fn release_if_settled(
         &mut self,
         item: &ActionKey,
@@ -77,7 +77,7 @@ impl Plan<'_> {
         record: &InstanceRecord,
         child: &mut ChildRecord,
     ) -> bool {
-        let Some(plan) = child.start_over.take_if(|_| child.held_failure.is_some()) else {
+        let Some(plan) = child.start_over.take_if(|_| child.delayed_failure.is_some()) else {
             return false;
         };
         let is_awaited = record.phase() == Phase::Active
@@ -92,7 +92,7 @@ impl Plan<'_> {
             previous_link: child.link(item),
             options: Some(RepairOptions { has_repair_turn: true, ..Default::default() }),
             plan: Some(plan),
-            failure: child.held_failure.take(),
+            failure: child.delayed_failure.take(),
             ..Default::default()
         }));
         (child.has_result, child.report) = (false, None);
@@ -105,20 +105,20 @@ impl Plan<'_> {
         record.late_stop().is_some_and(|it| !it.is_deadline) && self.has(Feature::FinalStops)
     }
 
-    /// Passes all held failures on, because the code of the parent runs no more.
-    pub(crate) fn release_held_failures(
+    /// Passes all delayed failures on, because the code of the parent runs no more.
+    pub(crate) fn release_delayed_failures(
         &mut self,
         record: &mut InstanceRecord,
         children: &mut [(ActionKey, ChildRecord)],
     ) {
-        for (item, child) in children.iter_mut().filter(|(_, it)| it.held_failure.is_some()) {
+        for (item, child) in children.iter_mut().filter(|(_, it)| it.delayed_failure.is_some()) {
             self.release(&item.at, record, child);
             self.push(Event::ChildWritten { item: item.clone(), child: child.clone() });
         }
     }
 
     fn release(&mut self, at: &InstanceKey, record: &mut InstanceRecord, child: &mut ChildRecord) {
-        let Some(mut failure) = child.held_failure.take().map(|it| *it) else { return };
+        let Some(mut failure) = child.delayed_failure.take().map(|it| *it) else { return };
         // The person may have kept the payment.
         if child.handler().is_some_and(|it| it.undoes && it.is_waived) {
             forbid_retry(&mut failure);
@@ -148,12 +148,12 @@ pub(crate) fn forbid_retry(failure: &mut TaskFailureDetails) {
     };
 }
 
-/// Forgets the held failure of a child that runs again.
+/// Forgets the delayed failure of a child that runs again.
 pub(crate) fn reopen_child(plan: &mut Plan<'_>, at: &InstanceKey, link: ChildRef) {
     let Some(record) = read::active(plan.view, at, link.generation) else { return };
     let item = link.item(at.clone());
-    if let Some(child) = CHILDREN.get(plan.view, &item).filter(|it| it.held_failure.is_some()) {
-        let child = ChildRecord { has_result: false, report: None, held_failure: None, ..child };
+    if let Some(child) = CHILDREN.get(plan.view, &item).filter(|it| it.delayed_failure.is_some()) {
+        let child = ChildRecord { has_result: false, report: None, delayed_failure: None, ..child };
         plan.push(Event::ChildWritten { item, child });
         plan.write(at, record);
     }

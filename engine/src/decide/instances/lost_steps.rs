@@ -15,7 +15,7 @@
 //!
 //! An SDK that does not report its end may have ended with an empty answer, so that counts as its reaction to a timer.
 //!
-//! A fired timer holds all retries of its orchestration until its turn is stored. The last failure follows that turn, so a
+//! A fired timer defers all retries of its orchestration until its turn is stored. The last failure follows that turn, so a
 //! compensation that the turn begins gets its own retries.
 
 use bytes::Bytes;
@@ -88,8 +88,8 @@ impl Plan<'_> {
             || read::inbox_one_by_one(self.view, at, None).any(|(_, event)| is_rival(&event))
     }
 
-    /// Holds the retries of an orchestration whose timer fires. Returns whether the caller must write `record`.
-    pub(crate) fn hold_retries(
+    /// Defers the retries of an orchestration whose timer fires. Returns whether the caller must write `record`.
+    pub(crate) fn defer_retries(
         &self,
         at: &InstanceKey,
         record: &mut InstanceRecord,
@@ -183,7 +183,7 @@ impl TurnCommit {
         // The first event is `orchestratorStarted`.
         let events = &self.appended[1..received];
         let overtaken = overtaken_by_timer(events, first_step, record.next_number());
-        let held = record.retries().unanswered_timer().filter(|_| overtaken.is_some());
+        let deferred = record.retries().unanswered_timer().filter(|_| overtaken.is_some());
         if !rivals.continues_long_timer {
             // Without a new action, the steps of the turn are those that a repair repeats. They are as old as the others.
             if *reaction != Reaction::NewAction && (overtaken.is_some() || self.repair.is_overtaken)
@@ -198,7 +198,7 @@ impl TurnCommit {
                     record.retries().overtaken_below().max(overtaken.unwrap_or(0))
                 }
             };
-            let ends_below = ends_below.max(held.unwrap_or(0));
+            let ends_below = ends_below.max(deferred.unwrap_or(0));
             let has_answered_event = rivals.has_event_with_status()
                 || (rivals.has_event() && *reaction == Reaction::NewAction);
             match has_answered_event && first_step > ends_below {
@@ -211,9 +211,9 @@ impl TurnCommit {
             read::inbox_one_by_one(plan.view, at, self.processed)
                 .take_while(|(it, _)| !it.is_in_backlog())
         };
-        if held.is_some() && !waiting().any(|(_, event)| is_fired_timer(&event)) {
+        if deferred.is_some() && !waiting().any(|(_, event)| is_fired_timer(&event)) {
             record.retries_mut().timer_answered();
-            send_held_attempts(plan, at, record);
+            send_deferred_attempts(plan, at, record);
         }
     }
 }
@@ -225,14 +225,14 @@ fn is_failure(action: &wire::OrchestratorAction) -> bool {
     )
 }
 
-fn send_held_attempts(plan: &mut Plan<'_>, at: &InstanceKey, record: &InstanceRecord) {
+fn send_deferred_attempts(plan: &mut Plan<'_>, at: &InstanceKey, record: &InstanceRecord) {
     for (item, task) in read::retried_tasks(plan.view, at, record) {
         let is_held = task.retry.as_ref().is_some_and(|it| it.is_held);
         if is_held
             && item.first_number() >= record.retries().ended_below()
             && read::is_in_backoff(plan.view, &item, &task)
         {
-            plan.hold_or_send(item, task, record);
+            plan.defer_or_send(item, task, record);
         }
     }
 }

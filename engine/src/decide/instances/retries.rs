@@ -39,7 +39,7 @@ pub(crate) fn end_backoffs(plan: &mut Plan<'_>, command: &EndBackoffs) -> Comman
     Ok(Reply::Done)
 }
 
-/// The leader has not sent an attempt, because its retries have ended, or because a timer holds them.
+/// The leader has not sent an attempt, because its retries have ended, or because a timer defers them.
 pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -> CommandResult {
     let item = command.task.key();
     let may_be_held = |task: &TaskRecord| plan.has(Feature::TimerAnswers) && task.retry.is_some();
@@ -50,7 +50,7 @@ pub(crate) fn withdraw_attempt(plan: &mut Plan<'_>, command: &WithdrawAttempt) -
     if task.has_ended_retries() || !record.accepts(Request::Retry) {
         plan.pass_failure_on(item, task, &mut record);
     } else {
-        plan.hold_or_send(item, task, &record);
+        plan.defer_or_send(item, task, &record);
     }
     Ok(Reply::Done)
 }
@@ -117,7 +117,7 @@ impl Plan<'_> {
         if !record.accepts(Request::Retry) {
             self.pass_failure_on(item.clone(), task, &mut record);
         } else if record.retries().await_turn() {
-            self.hold_or_send(item.clone(), task, &record);
+            self.defer_or_send(item.clone(), task, &record);
         } else {
             let class = WorkClass::of_activity(&task, record.tags());
             self.emit(Effect::ActivityReady { item: item.clone(), class });
@@ -125,7 +125,7 @@ impl Plan<'_> {
     }
 
     /// Moves an attempt whose backoff is over to a new key. While a timer waits for its turn, the attempt waits too.
-    pub(super) fn hold_or_send(
+    pub(super) fn defer_or_send(
         &mut self,
         item: ActionKey,
         mut task: TaskRecord,
@@ -136,7 +136,7 @@ impl Plan<'_> {
         let is_held = record.retries().await_turn();
         task.retry.iter_mut().for_each(|retry| retry.is_held = is_held);
         if is_held {
-            self.begin_backoff(&item, task, Retry::HOLD);
+            self.begin_backoff(&item, task, Retry::DEFERRAL);
         } else {
             let task = TaskRecord { scheduled: self.stamp.now, ..task };
             self.open_attempt(item.next_attempt(), task, record);

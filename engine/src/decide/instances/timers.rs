@@ -32,7 +32,7 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
     };
     let due = due.limit(BATCH).keys(plan.view);
     let has_changed = match plan.has(Feature::TimerAnswers) {
-        true => hold_retries(plan, &due),
+        true => defer_retries(plan, &due),
         false => legacy::end_retries_before_timers(plan, &due),
     };
     // The rest of the command must see the changed rows.
@@ -43,8 +43,8 @@ pub(crate) fn fire_timers(plan: &mut Plan<'_>, command: FireTimers) -> CommandRe
     Ok(Reply::Done)
 }
 
-/// Holds the retries in the orchestrations whose own timers are due. Returns whether that has changed a row.
-fn hold_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
+/// Defers the retries in the orchestrations whose own timers are due. Returns whether that has changed a row.
+fn defer_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
     let mut changed = BTreeMap::new();
     for (_, item) in due {
         let timer = TIMERS.get(plan.view, item).filter(|it| it.kind() == TimerKind::Timer);
@@ -52,7 +52,7 @@ fn hold_retries(plan: &mut Plan<'_>, due: &[(i64, ActionKey)]) -> bool {
         let record = changed.get(&item.at).cloned().or_else(|| read::head(plan.view, &item.at));
         if let Some(mut record) =
             record.filter(|it| it.generation() == item.generation && !it.is_terminal())
-            && plan.hold_retries(&item.at, &mut record, &timer)
+            && plan.defer_retries(&item.at, &mut record, &timer)
         {
             changed.insert(item.at.clone(), record);
         }

@@ -375,7 +375,7 @@ impl Source<'_> {
                         report: if message.is_none() { child.report.clone() } else { None },
                         previous_link: Some(child.link(old)),
                         deferred: message.map(Box::new),
-                        held_failure: None,
+                        delayed_failure: None,
                         start_over: child.start_over.clone().filter(|_| is_unplanned),
                         ..child.clone()
                     };

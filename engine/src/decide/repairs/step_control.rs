@@ -121,7 +121,7 @@ fn fire_timer(
         timers.find(|(_, it)| it.kind() == TimerKind::Timer && it.timer_id == id)?;
     plan.push(Event::TimerCleared { item, due: timer.due });
     if plan.has(Feature::TimerAnswers) {
-        plan.hold_retries(at, record, &timer);
+        plan.defer_retries(at, record, &timer);
     } else {
         plan.end_retries(at, record, record.next_number(), EarlyEnd::Timer);
     }

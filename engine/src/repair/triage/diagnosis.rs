@@ -114,9 +114,9 @@ pub struct DiagnosedChild {
     /// Whether a message to it may be on its way. Until it arrives, the child does not exist, or has another reference.
     #[prost(bool, tag = "5")]
     pub has_message: bool,
-    /// Whether the parent holds its failure until its compensation has finished. The step is still open.
+    /// Whether the parent delays its failure until its compensation has finished. The step is still open.
     #[prost(bool, tag = "7")]
-    pub is_held: bool,
+    pub has_delayed_failure: bool,
     /// Whether the parent has begun further steps since it started this child, so that it may have given the child up.
     #[prost(bool, tag = "8")]
     pub is_earlier: bool,
@@ -335,7 +335,7 @@ fn children(
             number: item.number,
             link: child.link(item),
             state: state.into(),
-            is_held: child.held_failure.is_some(),
+            has_delayed_failure: child.delayed_failure.is_some(),
             awaits_start_over: child.start_over.is_some(),
             is_earlier: state == ChildState::Open && !last_steps.contains(&number),
             may_be_retried: state == ChildState::Handled && step.is_retried,

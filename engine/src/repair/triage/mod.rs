@@ -151,7 +151,8 @@ impl Family {
             let fits = level < LEVELS_MAX && self.members.len() < MEMBERS_MAX;
             self.is_truncated |= is_wanted && !fits;
             let parent = Some(ParentRef { instance: id.clone(), link: child.link });
-            let (id, has_waiting_parent) = (child.instance.clone(), child.is_held && is_running);
+            let (id, has_waiting_parent) =
+                (child.instance.clone(), child.has_delayed_failure && is_running);
             let member =
                 Member { id, parent, level, is_chosen, has_waiting_parent, ..Default::default() };
             children.push((is_wanted && fits).then(|| self.push(member)));

@@ -33,7 +33,7 @@ impl Walk<'_> {
                 planned.extend((!child.awaits_start_over).then_some(PlannedChild { number, plan }));
                 continue;
             }
-            if child.is_held
+            if child.has_delayed_failure
                 && self.result.decisions[index].treatment == Treatment::HandlerRunsAgain
             {
                 self.result.waiting_parents.insert(parent.id.clone());

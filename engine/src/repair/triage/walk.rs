@@ -350,7 +350,7 @@ fn gate_of_child(child: &DiagnosedChild, gate: Gate, is_parent_running: bool) ->
     match child.state() {
         _ if gate == Gate::Unneeded => gate,
         ChildState::Retried => Gate::Unneeded,
-        ChildState::Open if is_parent_running && !child.is_held => Gate::Soon,
+        ChildState::Open if is_parent_running && !child.has_delayed_failure => Gate::Soon,
         _ if child.may_be_retried => Gate::Closed(Problem::MayBeRetried),
         _ if has_gone_on && gate != Gate::Closed(Problem::ParentCompleted) => {
             Gate::Closed(Problem::ParentWentOn)

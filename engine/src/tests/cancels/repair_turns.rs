@@ -164,7 +164,7 @@ impl TestPartition {
 }
 
 #[test]
-fn a_timer_behind_a_backlog_holds_no_attempt() {
+fn a_timer_behind_a_backlog_defers_no_attempt() {
     let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
     partition.answer("a", vec![timer(1, partition.now + 9 * SECOND)]);
     let pay = partition.begin_activity("a", 2);

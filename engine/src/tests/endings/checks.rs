@@ -53,7 +53,7 @@ impl EndingSimulation {
             if old.generation() == new.generation() {
                 check_generation(instance, old, new, &self.state.have_ended);
                 self.count_changes(old, new);
-                self.check_held_failures(instance, new);
+                self.check_delayed_failures(instance, new);
             } else if new.is_rewound() {
                 self.counts.add("repair", 1);
             }
@@ -124,9 +124,9 @@ impl EndingSimulation {
     }
 
     /// Only a parent whose code can still retry a child waits for its compensation.
-    fn check_held_failures(&mut self, instance: &str, record: &InstanceRecord) {
+    fn check_delayed_failures(&mut self, instance: &str, record: &InstanceRecord) {
         let children = read::children(self.rows_of(instance), &key(instance), record.generation());
-        let is_waiting = children.iter().any(|(_, it)| it.held_failure.is_some());
+        let is_waiting = children.iter().any(|(_, it)| it.delayed_failure.is_some());
         self.counts.add("waiting parent", u64::from(is_waiting));
         let is_stopping = matches!(record.phase(), Phase::Cancelling | Phase::Stopping);
         assert!(!(is_waiting && is_stopping), "the stopped {instance} waits for a child (S28)");

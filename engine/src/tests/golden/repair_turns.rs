@@ -1,4 +1,4 @@
-//! Table of the encodings for repair turns, held attempts, waiting parents and late requests.
+//! Table of the encodings for repair turns, deferred attempts, waiting parents and late requests.
 
 use super::cancels::set;
 use super::{Entry, record};
@@ -48,7 +48,7 @@ pub(super) fn records() -> Vec<Entry> {
         ..Default::default()
     };
     let child = DiagnosedChild {
-        is_held: true,
+        has_delayed_failure: true,
         is_earlier: true,
         may_be_retried: true,
         ..Default::default()
@@ -71,7 +71,7 @@ pub(super) fn records() -> Vec<Entry> {
         record(Retry { is_held: true, ..Default::default() }, &["1a00 2801"]),
         record(RetryProgress { is_held: true, ..Default::default() }, &["2001"]),
         record(TimerRecord { later_steps: 1, ..Default::default() }, &["4001"]),
-        record(ChildRecord { held_failure: set(), ..Default::default() }, &["4200"]),
+        record(ChildRecord { delayed_failure: set(), ..Default::default() }, &["4200"]),
         record(MessageRecord { body: continues, ..Default::default() }, &["ba0200"]),
         record(StartMessage { first_generation: 1, ..Default::default() }, &["0a00 2801"]),
         record(OpenSteps { compensations, ..Default::default() }, &["62030a0161"]),

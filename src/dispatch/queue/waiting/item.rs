@@ -103,8 +103,8 @@ pub(crate) struct EarlierDeliveries {
     pub(crate) has_asked_for_credit: bool,
     /// Id of the last lease, if that lease has expired. Its result still counts (R3.50).
     pub(crate) expired_lease: Option<LeaseId>,
-    /// Whether a limit has held the item back after an expired lease.
-    pub(crate) is_held_back: bool,
+    /// Whether a limit has set the item aside after an expired lease.
+    pub(crate) was_set_aside: bool,
     /// The turn that must be sent again without changes.
     pub(crate) turn: Option<TurnId>,
     /// One entry for each copy of an activity that an open stream has not answered. The list is sorted.

@@ -1,4 +1,4 @@
-//! A moment counts as stored only if it can be restored: with the keys of the settings, and after the location was away.
+//! A restore point counts as stored only if it can be restored: with the keys of the settings, and after the location was away.
 
 use std::fs;
 use std::path::PathBuf;
@@ -32,13 +32,13 @@ pub(super) fn set_key(args: &mut Vec<String>, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_that_was_used_briefly_blocks_no_later_moment() {
+async fn key_that_was_used_briefly_blocks_no_later_restore_point() {
     let bucket = Bucket::start();
     let location = &bucket.location;
     let (own_key, secret) = new_key();
     let mut cluster = location.prepare_node(&[&own_key]).await;
     cluster.restart(1).await;
-    location.add_moment(&cluster, "a").await;
+    location.add_restore_point(&cluster, "a").await;
     cluster.terminate(1).await;
 
     // The extra backup with the wrong key never ends.
@@ -51,7 +51,7 @@ async fn key_that_was_used_briefly_blocks_no_later_moment() {
     });
     set_key(&mut cluster.options_mut(1).args, &new_key().0);
     cluster.restart(1).await;
-    location.add_moment(&cluster, "b").await;
+    location.add_restore_point(&cluster, "b").await;
     until("a backup was tried", async || was_tried.load(Ordering::Relaxed)).await;
     cluster.terminate(1).await;
 
@@ -59,7 +59,7 @@ async fn key_that_was_used_briefly_blocks_no_later_moment() {
     set_key(&mut cluster.options_mut(1).args, &own_key);
     cluster.restart(1).await;
     wait_for_backups(&cluster, 2).await;
-    location.add_moment(&cluster, "c").await;
+    location.add_restore_point(&cluster, "c").await;
     cluster.kill9(1);
     let key_file = NamedTempFile::new().unwrap();
     fs::write(&key_file, secret).unwrap();
@@ -74,7 +74,7 @@ async fn node_waits_for_a_drive_that_is_not_mounted() {
     let drive = Drive::with_mount_point();
     let mut cluster = drive.location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    drive.location.add_moment(&cluster, "a").await;
+    drive.location.add_restore_point(&cluster, "a").await;
     drive.switch();
     cluster.client(1).start("b", "Greet", "").await;
     cluster.node(1).wait_for_log("waits an hour for it").await;
@@ -84,7 +84,7 @@ async fn node_waits_for_a_drive_that_is_not_mounted() {
     until("the metric shows the outage", async || age().await >= 3.0).await;
 
     drive.switch();
-    drive.location.add_moment(&cluster, "c").await;
+    drive.location.add_restore_point(&cluster, "c").await;
     assert_eq!(cluster.node(1).metric("durahub_backup_gaps_total").await, 0.0);
     cluster.kill9(1);
     assert_eq!(drive.names("chain").len(), 1);
@@ -98,16 +98,16 @@ async fn chain_that_begins_after_an_hour_succeeds_the_missing_one() {
     let mut cluster = location.prepare_node(&[]).await;
     let machine = Machine::of(cluster.options_mut(1));
     cluster.restart(1).await;
-    let before = location.add_moment(&cluster, "a").await;
+    let before = location.add_restore_point(&cluster, "a").await;
     drive.switch();
     cluster.client(1).start("b", "Greet", "").await;
     cluster.node(1).wait_for_log("waits an hour for it").await;
     machine.set_clock(HOUR + 1);
-    location.next_moment_by(&cluster, 1, HOUR + 1).await;
+    location.next_restore_point_by(&cluster, 1, HOUR + 1).await;
     // When the drive returns, the node does not wait for the chain in the mount point.
     drive.switch();
     cluster.client(1).start("c", "Greet", "").await;
-    location.next_moment_by(&cluster, 1, HOUR + 1).await;
+    location.next_restore_point_by(&cluster, 1, HOUR + 1).await;
     cluster.kill9(1);
     assert_eq!(location.restored(&[]).await, "abc");
 
@@ -130,7 +130,7 @@ async fn return_to_an_earlier_location_needs_a_choice_only_from_an_older_copy() 
     for (drive, id) in [(&first, "a"), (&first, "b"), (&second, "c"), (&first, "d")] {
         drive.location.set_up(cluster.options_mut(1));
         cluster.restart(1).await;
-        drive.location.add_moment(&cluster, id).await;
+        drive.location.add_restore_point(&cluster, id).await;
         cluster.terminate(1).await;
         if id == "a" {
             copy_directory(&cluster.data(1), &copy.path().join("data"));
@@ -142,7 +142,7 @@ async fn return_to_an_earlier_location_needs_a_choice_only_from_an_older_copy() 
     fs::remove_dir_all(cluster.data(1)).unwrap();
     copy_directory(&copy.path().join("data"), &cluster.data(1));
     cluster.restart(1).await;
-    first.location.add_moment(&cluster, "e").await;
+    first.location.add_restore_point(&cluster, "e").await;
     let refusal = printed(&first.location.try_restore(&[]).await.1, 1);
     assert!(refusal.contains("several chains fit"), "{refusal}");
 }

@@ -1,4 +1,4 @@
-//! The order of backups and moments does not come from the clock.
+//! The order of backups and restore points does not come from the clock.
 
 use harness::nodes::{Cluster, ClusterOptions};
 use harness::wait::until;
@@ -15,13 +15,13 @@ async fn restore_lists_the_states_that_fit_after_a_clock_was_behind() {
     let mut cluster = location.prepare_node(&[]).await;
     let machine = Machine::of(cluster.options_mut(1));
     cluster.restart(1).await;
-    let before = text_of(location.add_moment(&cluster, "a").await);
-    location.add_moment(&cluster, "b").await;
+    let before = text_of(location.add_restore_point(&cluster, "a").await);
+    location.add_restore_point(&cluster, "b").await;
     machine.set_clock(-2 * HOUR);
     cluster.client(1).start("c", "Greet", "").await;
-    location.next_moment_by(&cluster, 1, -2 * HOUR).await;
+    location.next_restore_point_by(&cluster, 1, -2 * HOUR).await;
     machine.set_clock(0);
-    let after = text_of(location.add_moment(&cluster, "d").await);
+    let after = text_of(location.add_restore_point(&cluster, "d").await);
     cluster.kill9(1);
 
     let refusal = printed(&location.try_restore(&["--at", &before]).await.1, 1);
@@ -63,21 +63,21 @@ async fn clocks_that_differ_by_half_a_minute_cause_no_choice() {
     let machine = Machine::of(cluster.options_mut(2));
     machine.set_clock(30);
     cluster.start_members_balanced().await;
-    let mut moments = Vec::new();
+    let mut restore_points = Vec::new();
     for (leader, id) in [(2, "a"), (1, "b"), (2, "c"), (3, "d")] {
         lead_metadata(&cluster, leader).await;
         let earlier = location.periods();
         cluster.client(1).start(id, "Greet", "").await;
         wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 1).await;
-        moments.extend(earlier.last().map(|period| period.1));
+        restore_points.extend(earlier.last().map(|period| period.1));
     }
     // The last backup may have begun before the last start.
     wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 1).await;
     (1..=3).for_each(|id| cluster.kill9(id));
 
     let [(first, last)] = location.periods()[..] else { panic!("{:?}", location.periods()) };
-    // A moment of node 3 can have an earlier time than the backup of node 2 before it.
-    let mut times = [vec![first], moments, vec![last]].concat();
+    // A restore point of node 3 can have an earlier time than the backup of node 2 before it.
+    let mut times = [vec![first], restore_points, vec![last]].concat();
     times.sort();
     let mut states = Vec::new();
     for time in times {
@@ -96,14 +96,14 @@ async fn idle_cluster_notices_that_its_clock_has_gone_back() {
     machine.set_clock(-3 * HOUR);
     cluster.restart(1).await;
     cluster.client(1).start("a", "Greet", "").await;
-    location.next_moment_by(&cluster, 1, -3 * HOUR).await;
+    location.next_restore_point_by(&cluster, 1, -3 * HOUR).await;
     wait_for_cuts(&cluster).await;
     machine.set_clock(0);
     wait_for_cuts(&cluster).await;
 
     machine.set_clock(-2 * HOUR);
     cluster.client(1).start("b", "Greet", "").await;
-    location.next_moment_by(&cluster, 1, -2 * HOUR).await;
+    location.next_restore_point_by(&cluster, 1, -2 * HOUR).await;
     cluster.kill9(1);
     let refusal = printed(&location.try_restore(&["--at", "1h ago"]).await.1, 1);
     let [right, _] = &choices(&refusal)[..] else { panic!("{refusal}") };
@@ -117,7 +117,7 @@ async fn wait_for_cuts(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manual_backup_hides_no_later_moment_after_a_clock_was_ahead() {
+async fn manual_backup_hides_no_later_restore_point_after_a_clock_was_ahead() {
     let drive = Drive::new();
     let location = &drive.location;
     let mut cluster = location.prepare_node(&[]).await;
@@ -125,12 +125,12 @@ async fn manual_backup_hides_no_later_moment_after_a_clock_was_ahead() {
     machine.set_clock(HOUR);
     cluster.restart(1).await;
     cluster.client(1).start("a", "Greet", "").await;
-    location.next_moment_by(&cluster, 1, HOUR).await;
+    location.next_restore_point_by(&cluster, 1, HOUR).await;
     machine.set_clock(0);
-    location.add_moment(&cluster, "b").await;
+    location.add_restore_point(&cluster, "b").await;
     let endpoint = format!("--endpoint=http://{}", cluster.grpc(1));
     printed(&location.run(&["backup", "--to", &location.text, &endpoint]), 0);
-    location.add_moment(&cluster, "c").await;
+    location.add_restore_point(&cluster, "c").await;
     cluster.kill9(1);
     assert_eq!(location.restored(&[]).await, "abc");
 }

@@ -35,50 +35,50 @@ async fn start(drive: &Drive) -> (Cluster, [u64; 3]) {
     let options = ClusterOptions { links: true, ..Default::default() };
     let mut cluster = drive.location.prepare(options).await;
     cluster.start_members_balanced().await;
-    drive.location.next_moment(&cluster).await;
+    drive.location.next_restore_point(&cluster).await;
     let leader = cluster.leader(1, 0).unwrap();
     (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
-async fn check_moments_go_on(drive: &Drive, cluster: &Cluster, through: u64) {
+async fn check_restore_points_go_on(drive: &Drive, cluster: &Cluster, through: u64) {
     let _load = load(cluster, through);
     cluster.client(through).start("a", "Greet", "").await;
     for _ in 0..3 {
-        drive.location.next_moment_by(cluster, through, 0).await;
+        drive.location.next_restore_point_by(cluster, through, 0).await;
     }
     assert_eq!(drive.location.periods().len(), 1);
     assert_eq!(drive.location.restored(&[]).await, "a");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moments_go_on_with_a_broken_link() {
+async fn restore_points_go_on_with_a_broken_link() {
     let drive = Drive::new();
     let (cluster, [leader, other, third]) = start(&drive).await;
     cluster.links.cut([(leader, other), (other, leader)]);
-    check_moments_go_on(&drive, &cluster, third).await;
+    check_restore_points_go_on(&drive, &cluster, third).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moments_go_on_with_a_slow_link() {
+async fn restore_points_go_on_with_a_slow_link() {
     let drive = Drive::new();
     let (cluster, [leader, other, third]) = start(&drive).await;
     cluster.links.delay([(leader, other), (other, leader)], Duration::from_millis(300));
-    check_moments_go_on(&drive, &cluster, third).await;
+    check_restore_points_go_on(&drive, &cluster, third).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moments_go_on_with_a_slow_disk() {
+async fn restore_points_go_on_with_a_slow_disk() {
     let drive = Drive::new();
     let mut cluster = drive.location.prepare_node(&[]).await;
     let machine = Machine::of(cluster.options_mut(1));
     cluster.restart(1).await;
-    drive.location.next_moment(&cluster).await;
+    drive.location.next_restore_point(&cluster).await;
     machine.set_sync_time(700);
-    check_moments_go_on(&drive, &cluster, 1).await;
+    check_restore_points_go_on(&drive, &cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_names_the_link_that_stops_the_moments() {
+async fn log_names_the_link_that_stops_the_restore_points() {
     let drive = Drive::new();
     let (cluster, [leader, other, third]) = start(&drive).await;
     // The only node that reaches both others must not lead.

@@ -74,7 +74,7 @@ pub(super) fn text_of(time: SystemTime) -> String {
 }
 
 impl Location {
-    /// Makes a node store a moment each second. These settings are variables, so that an argument can replace them.
+    /// Makes a node store a restore point each second. These settings are variables, so that an argument can replace them.
     pub(super) fn set_up(&self, node: &mut ServerOptions) {
         node.env.push(("DURAHUB_BACKUP_TO".into(), self.text.clone()));
         node.env.push(("DURAHUB_BACKUP_CONTINUOUS".into(), "1s".into()));
@@ -101,7 +101,7 @@ impl Location {
         output_time(CLUSTER_LIMIT, command.args(args).envs(self.variables.clone())).unwrap()
     }
 
-    /// The first and the last moment of each time that can be restored.
+    /// The first and the last restore point of each time that can be restored.
     pub(super) fn periods(&self) -> Vec<(SystemTime, SystemTime)> {
         let output = self.run(&["backup", "list", "--output=json", "--from", &self.text]);
         printed(&output, 0);
@@ -115,13 +115,13 @@ impl Location {
         periods
     }
 
-    /// Returns a stored moment after now.
-    pub(super) async fn next_moment(&self, cluster: &Cluster) -> SystemTime {
-        self.next_moment_by(cluster, 1, 0).await
+    /// Returns a stored restore point after now.
+    pub(super) async fn next_restore_point(&self, cluster: &Cluster) -> SystemTime {
+        self.next_restore_point_by(cluster, 1, 0).await
     }
 
-    /// Like [`Location::next_moment`], with calls through a given node, and for a clock that is wrong by some seconds.
-    pub(super) async fn next_moment_by(
+    /// Like [`Location::next_restore_point`], with calls through a given node, and for a clock that is wrong by some seconds.
+    pub(super) async fn next_restore_point_by(
         &self,
         cluster: &Cluster,
         node: u64,
@@ -131,10 +131,10 @@ impl Location {
             0.. => SystemTime::now() + Duration::from_secs(offset.unsigned_abs()),
             _ => SystemTime::now() - Duration::from_secs(offset.unsigned_abs()),
         };
-        // A moment of another clock is hours away.
+        // A restore point of another clock is hours away.
         let later = now + Duration::from_millis(1)..now + Duration::from_secs(600);
-        until_time(CLUSTER_LIMIT, "a later moment is stored", async || {
-            // An idle cluster stores no moment.
+        until_time(CLUSTER_LIMIT, "a later restore point is stored", async || {
+            // An idle cluster stores no restore point.
             let request = SignalEntityRequest {
                 instance_id: "@noise@1".into(),
                 name: "get".into(),
@@ -148,10 +148,10 @@ impl Location {
         .await
     }
 
-    /// Starts an instance, and returns a stored moment that has it.
-    pub(super) async fn add_moment(&self, cluster: &Cluster, id: &str) -> SystemTime {
+    /// Starts an instance, and returns a stored restore point that has it.
+    pub(super) async fn add_restore_point(&self, cluster: &Cluster, id: &str) -> SystemTime {
         cluster.client(1).start(id, "Greet", "").await;
-        self.next_moment(cluster).await
+        self.next_restore_point(cluster).await
     }
 
     /// Restores into the directory of a single node, and does not start it. `args` can have another `--from`.

@@ -45,7 +45,7 @@ async fn lead_metadata(cluster: &Cluster, id: u64) {
     .await;
 }
 
-/// Starts a single node with the last moment up to a time, or with the newest one. Returns it, and the time of this moment.
+/// Starts a single node with the last restore point up to a time, or with the newest one. Returns it, and the time of this restore point.
 async fn restore(location: &Location, at: Option<SystemTime>) -> (Cluster, SystemTime) {
     let mut cluster = Cluster::prepare(ClusterOptions { members: 1, ..Default::default() }).await;
     let data = cluster.data(1);
@@ -76,7 +76,7 @@ async fn frozen_restore_keeps_an_instance_whose_retention_has_passed() {
     client.start("a", "Greet", "").await;
     client.terminate("a", "").await;
     client.wait("a").await;
-    let at = location.next_moment_by(&cluster, 1, -2 * machine::HOUR).await;
+    let at = location.next_restore_point_by(&cluster, 1, -2 * machine::HOUR).await;
     cluster.kill9(1);
 
     let (frozen, _) = restore(location, Some(at)).await;
@@ -114,7 +114,7 @@ async fn nodes_that_disagree_about_the_freeze_refuse_each_other() {
     let drive = Drive::new();
     let mut cluster = drive.location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    let at = text_of(drive.location.add_moment(&cluster, "a").await);
+    let at = text_of(drive.location.add_restore_point(&cluster, "a").await);
 
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.add_args(&["--backup-restore-from", &drive.location.text, "--backup-restore-at", &at]);
@@ -130,16 +130,16 @@ async fn nodes_that_disagree_about_the_freeze_refuse_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_another_moment_is_refused() {
+async fn node_with_another_restore_point_is_refused() {
     let drive = Drive::new();
     let location = &drive.location;
     let mut cluster = location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    location.next_moment(&cluster).await;
+    location.next_restore_point(&cluster).await;
     cluster.client(1).start("a", "Greet", "").await;
-    let first = location.next_moment(&cluster).await;
+    let first = location.next_restore_point(&cluster).await;
     cluster.client(1).start("b", "Greet", "").await;
-    let second = location.next_moment(&cluster).await;
+    let second = location.next_restore_point(&cluster).await;
 
     let mut cluster = Cluster::prepare(ClusterOptions::default()).await;
     cluster.add_args(&["--backup-restore-from", &location.text]);
@@ -181,7 +181,7 @@ async fn log_waits_for_a_lost_location_across_a_restart() {
     let location = &drive.location;
     let mut cluster = location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    location.next_moment(&cluster).await;
+    location.next_restore_point(&cluster).await;
     drive.switch();
     write_megabytes(&cluster, 6).await;
     cluster.kill9(1);
@@ -190,7 +190,7 @@ async fn log_waits_for_a_lost_location_across_a_restart() {
     let age = async || cluster.node(1).metric("durahub_backup_moment_age_seconds").await;
     until_time(CLUSTER_LIMIT, "the metric shows the outage", async || age().await >= 3.0).await;
     drive.switch();
-    location.next_moment(&cluster).await;
+    location.next_restore_point(&cluster).await;
     assert_eq!(location.periods().len(), 1);
     assert!(restore(location, None).await.0.client(1).get("ended").await.is_some());
 }
@@ -202,14 +202,14 @@ async fn long_outage_ends_in_a_gap_and_not_in_a_full_disk() {
     let mut cluster = location.prepare_node(&[]).await;
     cluster.add_args(&["--backup-keep=1"]);
     cluster.restart(1).await;
-    let before = location.next_moment(&cluster).await;
+    let before = location.next_restore_point(&cluster).await;
     drive.switch();
     write_megabytes(&cluster, 750).await;
     let files = fs::read_dir(cluster.data(1).join("log")).unwrap();
     let bytes: u64 = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len())).sum();
     assert!(bytes < 640 << 20, "the log has {bytes} bytes");
     drive.switch();
-    location.next_moment(&cluster).await;
+    location.next_restore_point(&cluster).await;
     assert_eq!(cluster.node(1).metric("durahub_backup_gaps_total").await, 1.0);
     assert_eq!(location.periods().len(), 2);
     assert!(restore(location, None).await.0.client(1).get("ended").await.is_some());
@@ -225,7 +225,7 @@ async fn archive_goes_on_beside_the_previous_version() {
     cluster.options_mut(3).program = Some(previous_binary());
     cluster.start_members_balanced().await;
     cluster.client(1).start("mixed", "Order", "").await;
-    let mixed = location.next_moment(&cluster).await;
+    let mixed = location.next_restore_point(&cluster).await;
     // After a rollback, the previous version must read these files.
     let mut command = Command::new(previous_binary());
     command.args(["backup", "verify", "--from"]).arg(drive.path());
@@ -235,7 +235,7 @@ async fn archive_goes_on_beside_the_previous_version() {
     cluster.options_mut(3).program = None;
     cluster.restart(3).await;
     cluster.client(1).start("upgraded", "Order", "").await;
-    location.next_moment(&cluster).await;
+    location.next_restore_point(&cluster).await;
     assert_eq!(cluster.log_errors(), [""; 0]);
 
     let (earlier, _) = restore(location, Some(mixed)).await;

@@ -56,10 +56,10 @@ async fn check_start_in_order(order: [u64; 3]) {
 
     assert_eq!(numbers(&drive).len(), 1, "{order:?}: {:?}", drive.names(""));
     assert_eq!(backups(), 1, "{order:?}");
-    let has_moment = |it: &durahub_proto::peer::StatusResponse| {
+    let has_restore_point = |it: &durahub_proto::peer::StatusResponse| {
         it.continuous_backup.is_some_and(|backup| backup.moment_age.is_some())
     };
-    cluster.wait_for_status(1, "a moment can be restored", has_moment).await;
+    cluster.wait_for_status(1, "a restore point can be restored", has_restore_point).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,7 +79,7 @@ async fn restored_cluster_gets_its_own_number() {
     let drive = Drive::new();
     let mut cluster = drive.location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    drive.location.add_moment(&cluster, "a").await;
+    drive.location.add_restore_point(&cluster, "a").await;
     cluster.kill9(1);
     let of_lost_cluster = drive.names("_");
 
@@ -109,7 +109,7 @@ async fn check_copy_with_new_id(program: Option<PathBuf>) {
     let mut cluster = drive.location.prepare_node(&["--backup-keep=1"]).await;
     cluster.options_mut(1).program = program;
     cluster.restart(1).await;
-    drive.location.add_moment(&cluster, "a").await;
+    drive.location.add_restore_point(&cluster, "a").await;
     cluster.terminate(1).await;
     let of_original = drive.names("");
 
@@ -134,7 +134,7 @@ async fn check_copy_with_new_id(program: Option<PathBuf>) {
     let own = Drive::new();
     own.location.set_up(cluster.options_mut(1));
     cluster.restart(1).await;
-    own.location.add_moment(&cluster, "b").await;
+    own.location.add_restore_point(&cluster, "b").await;
     cluster.kill9(1);
     assert!(numbers(&own).is_disjoint(&numbers(&drive)));
     assert_eq!(own.location.restored(&[]).await, "ab");
@@ -170,7 +170,7 @@ async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_ve
     (1..=3).for_each(|id| drive.location.set_up(cluster.options_mut(id)));
     cluster.add_args(&["--backup-every=2s", "--backup-keep=1000"]);
     cluster.start_nodes(1..=3).await;
-    drive.location.add_moment(&cluster, "a").await;
+    drive.location.add_restore_point(&cluster, "a").await;
 
     for (id, program) in [("b", None), ("c", Some(previous_binary()))] {
         restart_with(&mut cluster, 2, program).await;
@@ -179,7 +179,7 @@ async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_ve
             cluster.node(2).log().contains(STORED)
         })
         .await;
-        drive.location.add_moment(&cluster, id).await;
+        drive.location.add_restore_point(&cluster, id).await;
     }
     assert_eq!(cluster.log_errors(), [""; 0]);
     (1..=3).for_each(|id| cluster.kill9(id));

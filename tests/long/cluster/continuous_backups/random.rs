@@ -1,7 +1,7 @@
 //! The random test of the archive: payments run beside faults, and afterwards each listed time must restore.
 //!
 //! `DURAHUB_ARCHIVE_FAULTS` is the number of faults (default: one of each kind), and `DURAHUB_ARCHIVE_MOMENTS` the number of
-//! moments whose content the test checks (default 3). `TEST_SEEDS` fixes the choice of both.
+//! restore points whose content the test checks (default 3). `TEST_SEEDS` fixes the choice of both.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -202,7 +202,7 @@ fn workers(cluster: &Cluster, history: &Arc<RecordedHistory>) -> JoinSet<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
+async fn each_restore_point_has_the_right_sum_and_all_calls_before_it() {
     let seed = test_seeds::one().unwrap_or_else(|| fastrand::u64(..1_000_000));
     eprintln!("TEST_SEEDS={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
@@ -210,7 +210,7 @@ async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
     let mut world = World::start(random.fork()).await;
     let cluster = &world.cluster;
     let location = &world.bucket.location;
-    location.next_moment(cluster).await;
+    location.next_restore_point(cluster).await;
 
     let (gateways, history) =
         (Arc::<Gateways>::default(), Arc::new(RecordedHistory::for_cluster()));
@@ -234,7 +234,7 @@ async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
     });
     until_time(CLUSTER_LIMIT, "money is paid in", async || history.transfer_model.count().0 > 5)
         .await;
-    let first = location.next_moment(cluster).await;
+    let first = location.next_restore_point(cluster).await;
 
     let count = setting("DURAHUB_ARCHIVE_FAULTS", Fault::ALL.len() as u64);
     let mut faults: Vec<_> = Fault::ALL.into_iter().cycle().take(count as usize).collect();
@@ -244,7 +244,7 @@ async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
         world.inject(*fault).await;
         sleep(Duration::from_millis(random.u64(..1500))).await;
     }
-    let last = world.bucket.location.next_moment(&world.cluster).await;
+    let last = world.bucket.location.next_restore_point(&world.cluster).await;
     load.shutdown().await;
     let backups = count_in_logs(&world.cluster, STORED) as u64;
     let regular_backups = 1 + began.elapsed().as_secs() / EVERY_SECONDS;
@@ -274,11 +274,11 @@ async fn each_moment_has_the_right_sum_and_all_calls_before_it() {
         assert!(at.map_or(reached >= last, |at| (first..=at).contains(&reached)));
         let (acknowledged, _) = samples.iter().rfind(|(_, time)| *time <= reached).unwrap();
         restored.restart(1).await;
-        check_moment(&restored, acknowledged).await;
+        check_restore_point(&restored, acknowledged).await;
     }
 }
 
-async fn check_moment(restored: &Cluster, acknowledged: &[String]) {
+async fn check_restore_point(restored: &Cluster, acknowledged: &[String]) {
     let client = restored.client(1);
     let history = Arc::new(RecordedHistory::for_cluster());
     let _workers = workers(restored, &history);

@@ -25,9 +25,9 @@ async fn archived_backups_count_for_keep_and_go_in_their_turn() {
         (method == "GET" && *newest.lock() != backup).then(|| error(403, "InvalidObjectState"))
     });
     cluster.restart(1).await;
-    bucket.location.add_moment(&cluster, "a").await;
+    bucket.location.add_restore_point(&cluster, "a").await;
     let early_files = bucket.keys(".log");
-    bucket.location.add_moment(&cluster, "b").await;
+    bucket.location.add_restore_point(&cluster, "b").await;
     until("the early changes have gone", async || {
         bucket.keys(".log").is_disjoint(&early_files) || {
             cluster.client(1).raise("a", "noise", "").await;
@@ -52,7 +52,7 @@ async fn wrong_answers_of_the_store_delete_nothing() {
     let bucket = Bucket::start();
     let mut cluster = bucket.location.prepare_node(&[]).await;
     cluster.restart(1).await;
-    let before = bucket.location.add_moment(&cluster, "a").await;
+    let before = bucket.location.add_restore_point(&cluster, "a").await;
     let files = bucket.keys("");
 
     for (wrong_method, id) in [("GET", "b"), ("LIST", "c")] {
@@ -73,7 +73,7 @@ async fn wrong_answers_of_the_store_delete_nothing() {
         let so_far = failures().await;
         until("the node has tried again", async || failures().await > so_far + 1.0).await;
         bucket.heal();
-        bucket.location.next_moment(&cluster).await;
+        bucket.location.next_restore_point(&cluster).await;
         assert_eq!(Vec::from_iter(files.difference(&bucket.keys(""))), [""; 0], "{wrong_method}");
     }
     cluster.kill9(1);
@@ -104,8 +104,8 @@ async fn changes_stay_as_long_as_a_backup_that_cannot_be_deleted() {
     });
     let mut cluster = bucket.location.prepare_node(&["--backup-every=2s", "--backup-keep=1"]).await;
     cluster.restart(1).await;
-    bucket.location.add_moment(&cluster, "a").await;
-    bucket.location.add_moment(&cluster, "b").await;
+    bucket.location.add_restore_point(&cluster, "a").await;
+    bucket.location.add_restore_point(&cluster, "b").await;
     let files: BTreeSet<_> = bucket.keys(".log");
     wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 2).await;
     assert!(cluster.node(1).metric("durahub_backup_delete_failures_total").await > 0.0);
@@ -132,12 +132,12 @@ async fn directories_of_a_hierarchical_namespace_go_with_their_backups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archived_files_of_a_chain_stop_neither_its_moments_nor_a_recent_restore() {
+async fn archived_files_of_a_chain_stop_neither_its_restore_points_nor_a_recent_restore() {
     let bucket = Bucket::start();
     let mut cluster = bucket.location.prepare_node(&["--backup-every=2s"]).await;
     cluster.restart(1).await;
-    bucket.location.add_moment(&cluster, "a").await;
-    bucket.location.add_moment(&cluster, "b").await;
+    bucket.location.add_restore_point(&cluster, "a").await;
+    bucket.location.add_restore_point(&cluster, "b").await;
     cluster.terminate(1).await;
     let archived = bucket.keys(".log");
     bucket.fail(move |method, key| {
@@ -146,7 +146,7 @@ async fn archived_files_of_a_chain_stop_neither_its_moments_nor_a_recent_restore
 
     cluster.restart(1).await;
     wait_for_backups(&cluster, count_in_logs(&cluster, STORED) + 1).await;
-    let at = super::text_of(bucket.location.add_moment(&cluster, "c").await);
+    let at = super::text_of(bucket.location.add_restore_point(&cluster, "c").await);
     assert_eq!(cluster.node(1).metric("durahub_backup_gaps_total").await, 0.0);
     cluster.kill9(1);
     assert_eq!(bucket.location.restored(&["--at", &at]).await, "abc");
