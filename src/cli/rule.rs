@@ -105,7 +105,8 @@ pub(super) fn with_better_tip(mut error: clap::Error) -> clap::Error {
     let is_rule = match error.kind() {
         ErrorKind::InvalidSubcommand => text(ContextKind::InvalidSubcommand) == "handler",
         ErrorKind::UnknownArgument => {
-            usage.contains(" hub ") && (is_rule_flag || flag == "--entity" || flag == "--lift")
+            let is_similar = usage.contains("hub limit") || usage.contains("hub retention");
+            is_similar && (is_rule_flag || flag == "--entity" || flag == "--lift")
         }
         _ => false,
     };

@@ -315,7 +315,7 @@ async fn the_most_specific_handler_counts_and_wrong_values_get_a_remedy() {
     line(&server, "hub rule default --orchestration ordr --on-failure tell --undoes=no")
         .await
         .code(0)
-        .says("check its spelling");
+        .says("did you mean ORDER?");
     line(&server, "hub rule default --on-cancel undo").await.code(2).says("--orchestration");
     for (route, body, status, remedy) in [
         ("PATCH /settings", json!({ "on-cancel:a,b": "undo" }), 400, "one name"),

@@ -302,15 +302,7 @@ async fn no_log_line_and_no_output_passes_control_characters() {
             .unwrap();
         let set = async || {
             let mut set = tokio::process::Command::new(harness::binary());
-            set.args([
-                "hub",
-                "limit",
-                "default",
-                "--activity",
-                name,
-                "--concurrent=1",
-                "--output=json",
-            ]);
+            set.args(["hub", "limit", "default", "--activity", name, "--pause", "--output=json"]);
             Some(finish(set.arg(format!("--endpoint={port}"))).await).filter(|it| it.code == 0)
         };
         let printed = harness::wait::until("the limit is set", set).await;

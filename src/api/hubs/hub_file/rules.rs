@@ -227,8 +227,7 @@ fn marks_of_other_handlers(
     typed: &[(&FileOption, &str)],
 ) -> Vec<(String, String)> {
     let text_of = |key: &str| typed.iter().find(|(it, _)| it.key == key).map(|(_, text)| *text);
-    let is_handler = |text: &str| !choice::is(text, NEVER) && !choice::is(text, DEFAULT);
-    let names_handler = HANDLERS.iter().any(|(key, _)| text_of(key).is_some_and(is_handler));
+    let names_handler = HANDLERS.iter().any(|(key, _)| text_of(key).is_some());
     if !names_handler || text_of(UNDOES).map(choice::switch) != Some(Ok(false)) {
         return Vec::new();
     }

@@ -24,11 +24,11 @@ const COMMAND_BYTES: usize = 8 << 10;
 
 pub(super) async fn show(page: &Page, hub: &str, change: &Change) -> Markup {
     let lines = match change {
-        Change::Limit(it) => rule_commands::of_limit(hub, &it.target, &it.change),
-        Change::Handlers(it) => {
-            let stored =
-                page.caller.open(Call::ViewTaskHub, hub).await.and_then(|it| it.handlers());
-            Vec::from_iter(stored.map(|stored| rule_commands::of_handlers(hub, it, &stored)))
+        Change::Limit(_) | Change::Handlers(_) => {
+            match page.caller.open(Call::ViewTaskHub, hub).await {
+                Ok(hub) => Box::pin(rule_commands::of(&hub, change)).await.unwrap_or_default(),
+                Err(_) => Vec::new(),
+            }
         }
         _ => Vec::from_iter(durahub(hub, change)),
     };

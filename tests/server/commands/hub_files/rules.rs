@@ -134,7 +134,11 @@ async fn a_new_handler_must_say_whether_it_is_a_compensation() {
     assert_eq!(undoes().await, true);
     order("--on-failure tell_boss --undoes=no").await.code(0);
     assert_eq!(undoes().await, "on_cancel");
-    order("--on-failure never --undoes=no").await.code(0);
+    for removal in ["never", "default"] {
+        order(&format!("--on-failure {removal} --undoes=no")).await.code(0);
+        assert_eq!(undoes().await, true, "the refund beside a removed handler keeps its mark");
+    }
+    order("--undoes=no").await.code(0);
     assert_eq!(undoes().await, false);
 
     // A handler that replaces a removed compensation does not get its mark.
