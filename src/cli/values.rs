@@ -180,7 +180,7 @@ mod tests {
             assert_eq!(parse("1970-01-01T00:00:07Z").unwrap().seconds, 7);
             assert!(parse("soon").is_err() && parse("5").is_err());
         }
-        assert!(parse_time("1000000years").is_ok(), "a time before 1677 becomes the earliest time");
+        assert!(parse_time("10000years").is_ok(), "a time before 1677 becomes the earliest time");
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub(super) const MONTH: u64 = 2_630_016;
 const YEAR: u64 = 31_557_600;
 
 /// The remedy for a text that is no duration.
-pub(crate) const FORMS: &str = "write a duration with its unit, such as 30s, 10m, 12h or 7d";
+pub(crate) const FORMS: &str = "write a duration with its unit, such as 30s, 1h 30m or 7d; larger units come first, and days have no fraction";
 
 /// Upper and lower case mean the same here, but some tools write `M` for a month. A retention must not become a minute.
 pub(crate) const AMBIGUOUS: &str =
@@ -23,12 +23,11 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
 /// Like [`parse`], for a field that has further forms. `forms` is its remedy for a text that is no duration.
 pub(crate) fn parse_or(text: &str, forms: &'static str) -> Result<Duration, &'static str> {
     let text = super::bare(text);
-    let duration = read(&text.to_lowercase()).ok_or(forms)?;
     let mut units = text.split(|it: char| !it.is_alphabetic());
     if !text.starts_with(['P', 'p']) && units.any(|it| it == "M") {
         return Err(AMBIGUOUS);
     }
-    Ok(duration)
+    read(&text.to_lowercase()).ok_or(forms)
 }
 
 fn read(text: &str) -> Option<Duration> {

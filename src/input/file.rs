@@ -14,9 +14,11 @@ pub(crate) fn read(path: &Path) -> Result<String, String> {
 /// Like [`read`], for the content of a file or of a request.
 pub(crate) fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     let (text, _, has_errors) = UTF_8.decode(bytes);
-    // UTF-16 without a mark is often valid UTF-8, with a zero after each letter.
-    if has_errors || text.contains('\0') {
+    if has_errors {
         return Err("is neither UTF-8, nor UTF-16 with a byte order mark; save it as UTF-8");
+    }
+    if text.contains('\0') {
+        return Err("has a zero byte, as UTF-16 without a byte order mark does; save it as UTF-8");
     }
     Ok(text.into_owned())
 }

@@ -126,14 +126,18 @@ fn without_sign(text: &str, direction: Direction) -> (i64, &str) {
 
 /// `zone` applies if the text has neither an offset nor a zone.
 fn instant(text: &str, zone: &TimeZone) -> Option<i64> {
-    let pieces = Pieces::parse(text).ok()?;
-    let named = pieces.to_time_zone().ok()?;
+    // Git and SQL Server write a space before the offset.
+    let text = text.replace(" +", "+").replace(" -", "-");
+    let pieces = Pieces::parse(&text).ok()?;
+    let (offset, named) = (pieces.to_numeric_offset(), pieces.to_time_zone().ok()?);
     let zone =
-        pieces.to_numeric_offset().map(TimeZone::fixed).or(named).unwrap_or_else(|| zone.clone());
-    // The largest time of .NET is beyond the range of the library.
-    let limit = if pieces.date().year() < 0 { i64::MIN } else { i64::MAX };
-    let time = pieces.date().to_datetime(pieces.time()?).to_zoned_datetime(zone);
-    Some(time.map_or(limit, |it| nanos(it.timestamp())))
+        offset.map(TimeZone::fixed).unwrap_or_else(|| named.as_ref().unwrap_or(zone).clone());
+    let Ok(time) = pieces.date().to_datetime(pieces.time()?).to_zoned_datetime(zone) else {
+        // The largest time of .NET is beyond the range of the library.
+        return Some(if pieces.date().year() < 0 { i64::MIN } else { i64::MAX });
+    };
+    let is_consistent = named.is_none_or(|it| it.to_offset(time.timestamp()) == time.offset());
+    is_consistent.then(|| nanos(time.timestamp()))
 }
 
 fn nanos(time: Timestamp) -> i64 {
@@ -163,7 +167,10 @@ mod tests {
             ("UTC", " 2030-01-31T08:00 ", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31T08:00Z", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31 08:00:00.250 UTC", "2030-01-31T08:00:00.25Z"),
-            ("UTC", "2030-01-31 09:00:00+01:00", "2030-01-31T08:00:00Z"),
+            ("UTC", "2030-01-31 09:00:00 +01:00", "2030-01-31T08:00:00Z"),
+            ("UTC", "2030-01-31 03:00:00 -0500", "2030-01-31T08:00:00Z"),
+            ("UTC", "2030-01-31 08:00:00 +0000 UTC", "2030-01-31T08:00:00Z"),
+            ("UTC", "2030-01-31T09:00+01:00[Europe/Berlin]", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31T09:00[Europe/Berlin]", "2030-01-31T08:00:00Z"),
             ("UTC", "2030-01-31", "2030-01-31T00:00:00Z"),
             ("UTC", "NOW", "2030-03-31T09:00:00Z"),
@@ -215,6 +222,7 @@ mod tests {
             "2030-02-30",
             "2030-01-31 08:00 local",
             "2030-01-31 08:00 CET",
+            "2030-07-31T09:00+01:00[Europe/Berlin]",
             "ééééééé 1:",
         ] {
             assert_eq!(reader("UTC").time(text, Past), Err(FORMS), "{text}");

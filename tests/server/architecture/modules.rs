@@ -76,6 +76,7 @@ pub(crate) const RULES: &[ModuleRule] = &[
             "crate::api::model",
             "crate::engine::repair::Pairing",
             "crate::engine::repair::StepChange",
+            "crate::engine::time::timestamp",
         ],
         services: true,
         ..DEFAULT
