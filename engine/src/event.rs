@@ -11,10 +11,9 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use super::state::{
-    ActionKey, ChildIndex, ChildRecord, CountCursor, CounterKey, DeletedHubRecord, EndRules,
-    EntityRecord, HubRecord, InstanceKey, InstanceRecord, JobProgress, JobRecord, KeyRecord,
-    LimitCounter, LockOwner, MessageRecord, PermitRecord, Position, QueuePosition, QueuedRequest,
-    ScheduleRecord, TaskRecord, TermIndex, TimerRecord, Tombstone, WorkLimits,
+    ActionKey, ChildRecord, CountCursor, DeletedHubRecord, EntityRecord, HubRecord, InstanceKey,
+    InstanceRecord, JobRecord, KeyRecord, LockOwner, MessageRecord, Position, QueuePosition,
+    QueuedRequest, ScheduleRecord, TaskRecord, TimerRecord, Tombstone,
 };
 use super::time::{nanos, timestamp};
 
@@ -34,20 +33,6 @@ pub enum Event {
         name: String,
         /// Record of the task hub after the change.
         hub: HubRecord,
-    },
-    /// A task hub was frozen, or its freeze has ended.
-    FrozenSet {
-        /// Number of the task hub.
-        hub: u32,
-        /// The new state.
-        is_frozen: bool,
-    },
-    /// A restored task hub runs for the first time.
-    HubResumed {
-        /// Number of the task hub.
-        hub: u32,
-        /// Nanoseconds since the Unix epoch.
-        time: i64,
     },
     /// A generation of an orchestration has ended, and its history was deleted. Its tasks, timers and children were
     /// deleted too, except those that the same command has created.
@@ -191,18 +176,6 @@ pub enum Event {
         /// The message.
         message: Box<MessageRecord>,
     },
-    /// A delivered message was deleted from the outbox.
-    MessageDelivered {
-        /// Position of the message in the outbox.
-        position: Position,
-    },
-    /// This partition has applied all messages of another partition up to a position.
-    MessagesTaken {
-        /// Number of the sending partition.
-        from: u32,
-        /// Position of the last applied message in the sender's outbox.
-        through: Position,
-    },
     /// The record of an entity was written.
     EntityWritten {
         /// The entity.
@@ -240,15 +213,6 @@ pub enum Event {
         /// Owner of the lock request. `None` for an operation.
         owner: Option<Box<LockOwner>>,
     },
-    /// The engine stored the id of an entity request, so that a repeated request has no effect (R5.14).
-    RequestSeen {
-        /// The entity.
-        at: InstanceKey,
-        /// Time period in which the request arrived.
-        period: u32,
-        /// Id of the request.
-        id: String,
-    },
     /// An idempotency key was stored, or has got its answer.
     KeyWritten {
         /// The instance of the key.
@@ -274,26 +238,10 @@ pub enum Event {
         /// Progress of the scan after these orchestrations.
         cursor: CountCursor,
     },
-    /// Existing children were added to the index by parent.
-    ChildrenIndexed {
-        /// Id of the parent, and the child.
-        children: Vec<(String, InstanceKey)>,
-        /// Progress of the scan after these children.
-        index: ChildIndex,
-    },
     /// A job was created, or its state has changed.
     JobWritten {
         /// The record after the change.
         job: Box<JobRecord>,
-    },
-    /// A job has visited further orchestrations of this partition.
-    JobAdvanced {
-        /// Number of the task hub.
-        hub: u32,
-        /// Number of the job.
-        number: u32,
-        /// Progress after the change.
-        progress: JobProgress,
     },
     /// A job has changed an orchestration. The event follows those of the change.
     ChangedByJob {
@@ -309,54 +257,17 @@ pub enum Event {
         /// The record after the change. `None` deletes the schedule.
         record: Option<Box<ScheduleRecord>>,
     },
-    /// The limits of a task hub have changed.
-    LimitsWritten {
-        /// Number of the task hub.
-        hub: u32,
-        /// All limits after the change.
-        limits: WorkLimits,
-    },
-    /// A leader has taken over the permits of its partition.
-    PermitsTakenOver {
-        /// Number of the partition.
-        partition: u32,
-        /// Fencing token of the leader.
-        owner: u64,
-    },
-    /// Work of a partition has got a permit.
-    PermitGranted {
-        /// Number of the partition.
-        partition: u32,
-        /// The permit.
-        permit: PermitRecord,
-    },
-    /// A counter of a limit was written.
-    CounterWritten {
-        /// Number of the task hub.
-        hub: u32,
-        /// Key of the counter.
-        key: CounterKey,
-        /// The counter after the change.
-        counter: LimitCounter,
-    },
-    /// The search for unused counters has advanced.
-    CountersSwept {
-        /// Keys of the deleted counters.
-        keys: Vec<Vec<u8>>,
-        /// Key at which the search continues. Empty for the beginning.
-        cursor: Vec<u8>,
+    /// A row was written or deleted that has no index, and that no later step of the command looks for.
+    RowWritten {
+        /// Key of the row.
+        key: Vec<u8>,
+        /// Its new value. `None` deletes it.
+        row: Option<Bytes>,
     },
     /// Rows were deleted: rows of a deleted task hub, expired request ids, old jobs, or released permits.
     RowsDeleted {
         /// Keys of the deleted rows.
         keys: Vec<Vec<u8>>,
-    },
-    /// Existing orchestrations were added to the search index.
-    TermsIndexed {
-        /// Their keys in the index.
-        rows: Vec<Vec<u8>>,
-        /// Progress of the scan after these orchestrations.
-        index: TermIndex,
     },
     /// A caller has received the answer of a call without a key.
     AnswerDelivered {
@@ -366,13 +277,6 @@ pub enum Event {
         id: String,
         /// Time of the answer's expiry, in nanoseconds since the Unix epoch.
         expires: i64,
-    },
-    /// The handlers or deadlines of a task hub have changed.
-    EndRulesWritten {
-        /// Number of the task hub.
-        hub: u32,
-        /// All rules after the change.
-        rules: EndRules,
     },
 }
 

@@ -14,8 +14,10 @@ use super::{Plan, legacy, schedules};
 use crate::apply::Applied;
 use crate::command::{Deliver, TruncateOutbox};
 use crate::reply::{self, CommandResult, Reply};
-use crate::state::MessageRecord;
+use crate::state::keys::Value as _;
 use crate::state::message::MessageBody;
+use crate::state::tables::{DELIVERED, OUTBOX};
+use crate::state::{DeliveredRecord, FORMAT, MessageRecord};
 use crate::view::{Changes, Overlay, View};
 use crate::{Event, Stamp, evolve, read};
 
@@ -57,7 +59,10 @@ pub(crate) fn deliver(
         done.effects.extend(effects);
     }
     if let Some(through) = through {
-        let taken = Event::MessagesTaken { from: command.from, through };
+        let record =
+            DeliveredRecord { format: FORMAT, sequence: through.sequence, sub: through.sub };
+        let taken =
+            Event::RowWritten { key: DELIVERED.key(command.from), row: Some(record.to_row()) };
         evolve::evolve(view, &taken, &mut done.changes);
         done.events.push(taken);
     }
@@ -134,7 +139,7 @@ fn apply_message(plan: &mut Plan<'_>, message: MessageRecord) {
 /// repeat the command.
 pub(crate) fn truncate_outbox(plan: &mut Plan<'_>, command: &TruncateOutbox) -> CommandResult {
     for position in command.positions() {
-        plan.push(Event::MessageDelivered { position });
+        plan.delete(&OUTBOX, position);
     }
     Ok(Reply::Done)
 }

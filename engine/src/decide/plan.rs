@@ -12,6 +12,7 @@ use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
 use crate::reply::Rejection;
 use crate::sizes::InstanceSizes;
 use crate::state::history::KEYED_BY_GENERATION;
+use crate::state::keys::{Table, Value, WriteKey};
 use crate::state::message::MessageBody;
 use crate::state::tables::TERM_INDEX;
 use crate::state::{
@@ -131,6 +132,15 @@ impl<'a> Plan<'a> {
 
     pub(crate) fn push(&mut self, event: Event) {
         self.events.push(event);
+    }
+
+    /// Writes a row that needs no event of its own.
+    pub(crate) fn put<K, V: Value>(&mut self, table: &Table<K, V>, key: impl WriteKey, value: &V) {
+        self.push(Event::RowWritten { key: table.key(key), row: Some(value.to_row()) });
+    }
+
+    pub(crate) fn delete<K, V>(&mut self, table: &Table<K, V>, key: impl WriteKey) {
+        self.push(Event::RowWritten { key: table.key(key), row: None });
     }
 
     pub(crate) fn emit(&mut self, effect: impl Into<Option<Effect>>) {

@@ -12,17 +12,15 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Event;
-use super::state::long_keys::{child_key, lock_request_key, request_id_key};
+use super::state::long_keys::lock_request_key;
 use super::state::tables::{
-    CHILD_INDEX, CHILDREN, CHILDREN_BY_PARENT, CLOSED_HUBS, COUNT_CURSOR, COUNTER_CURSOR,
-    DELETED_HUBS, DELIVERED, DUE_SCHEDULES, DUE_TIMERS, END_RULES, ENTITY_QUEUES, ENTITY_STATES,
-    FROZEN_HUBS, HUBS, INBOX, INSTANCES, JOB_PROGRESS, JOBS, KEPT_EVENTS, LAST_HUB, LIMIT_COUNTERS,
-    LOCK_REQUESTS, OUTBOX, PERMIT_OWNERS, PERMITS, REQUEST_IDS, RESTORE_MARKS, RUNNING_JOBS,
-    SCHEDULES, TERM_INDEX, TIMERS, TOMBSTONES, WORK_LIMITS,
+    CHILDREN, CLOSED_HUBS, COUNT_CURSOR, DELETED_HUBS, DUE_SCHEDULES, DUE_TIMERS, ENTITY_QUEUES,
+    ENTITY_STATES, HUBS, INBOX, INSTANCES, JOBS, KEPT_EVENTS, LAST_HUB, LOCK_REQUESTS, OUTBOX,
+    RUNNING_JOBS, SCHEDULES, TIMERS, TOMBSTONES,
 };
 use super::state::{
-    DeliveredRecord, FORMAT, HistoryRows, InstanceKey, JobState, QueueRecord, QueuedRequest,
-    RestoreMark, ScheduleRecord, encode_chunk,
+    FORMAT, HistoryRows, InstanceKey, JobState, QueueRecord, QueuedRequest, ScheduleRecord,
+    encode_chunk,
 };
 use super::view::{Changes, Overlay, View};
 
@@ -34,11 +32,6 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
             LAST_HUB.put_raw(changes, (), Bytes::copy_from_slice(&hub.id.to_be_bytes()));
         }
         Event::RetentionSet { name, hub } => HUBS.put(changes, name, hub),
-        Event::FrozenSet { hub, is_frozen: true } => FROZEN_HUBS.put(changes, hub, &()),
-        Event::FrozenSet { hub, is_frozen: false } => FROZEN_HUBS.delete(changes, hub),
-        Event::HubResumed { hub, time } => {
-            RESTORE_MARKS.put(changes, hub, &RestoreMark { resumed: Some(*time) });
-        }
         Event::GenerationDiscarded { at, generation, later } => {
             removal::remove_generation(view, at, *generation, *later, changes);
         }
@@ -84,11 +77,6 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
         }
         Event::ChildWritten { item, child } => CHILDREN.put(changes, item, child),
         Event::MessageSent { position, message } => OUTBOX.put(changes, position, message),
-        Event::MessageDelivered { position } => OUTBOX.delete(changes, position),
-        Event::MessagesTaken { from, through } => {
-            let (sequence, sub) = (through.sequence, through.sub);
-            DELIVERED.put(changes, from, &DeliveredRecord { format: FORMAT, sequence, sub });
-        }
         Event::EntityWritten { at, record } => entities::write(at, record, changes),
         Event::EntityRemoved { at } => entities::remove(view, at, changes),
         Event::EntityStateWritten { at, state: None } => ENTITY_STATES.delete(changes, at),
@@ -110,9 +98,6 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
                 LOCK_REQUESTS.delete(changes, lock_request_key(at, owner));
             }
         }
-        Event::RequestSeen { at, period, id } => {
-            REQUEST_IDS.put(changes, request_id_key(at, *period, id), &());
-        }
         Event::KeyWritten { at, id, record } => request_keys::write(view, at, id, record, changes),
         Event::KeyExpired { at, id, expires } => {
             request_keys::delete(view, at, id, *expires, changes)
@@ -125,16 +110,6 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
                 counts::add(view, *hub, name, &[(*status, 1)], changes);
             }
             COUNT_CURSOR.put(changes, (), cursor);
-        }
-        Event::ChildrenIndexed { children, index } => {
-            for (parent, at) in children {
-                CHILDREN_BY_PARENT.put(changes, child_key(parent, at), &());
-            }
-            CHILD_INDEX.put(changes, (), index);
-        }
-        Event::TermsIndexed { rows, index } => {
-            changes.extend(rows.iter().map(|key| (key.clone(), Some(Bytes::new()))));
-            TERM_INDEX.put(changes, (), index);
         }
         Event::JobWritten { job } => {
             let key = (job.spec.filter.hub, job.number);
@@ -150,30 +125,10 @@ pub(crate) fn evolve(view: &dyn View, event: &Event, changes: &mut Changes) {
                 INSTANCES.put(changes, at, &record);
             }
         }
-        Event::JobAdvanced { hub, number, progress } => {
-            JOB_PROGRESS.put(changes, (hub, number), progress)
-        }
-        Event::LimitsWritten { hub, limits } if limits.limits.is_empty() => {
-            WORK_LIMITS.delete(changes, hub)
-        }
-        Event::LimitsWritten { hub, limits } => WORK_LIMITS.put(changes, hub, limits),
-        Event::PermitsTakenOver { partition, owner } => {
-            PERMIT_OWNERS.put(changes, partition, owner)
-        }
-        Event::PermitGranted { partition, permit } => {
-            PERMITS.put(changes, (partition, &permit.key), permit)
-        }
-        Event::CounterWritten { hub, key, counter } => {
-            LIMIT_COUNTERS.put(changes, (hub, key), counter)
-        }
-        Event::CountersSwept { keys, cursor } => {
-            delete(keys, changes);
-            COUNTER_CURSOR.put_raw(changes, (), cursor.clone().into());
-        }
         Event::ScheduleWritten { at, record } => {
             write_schedule(view, at, record.as_deref(), changes)
         }
-        Event::EndRulesWritten { hub, rules } => END_RULES.put(changes, hub, rules),
+        Event::RowWritten { key, row } => drop(changes.insert(key.clone(), row.clone())),
         Event::RowsDeleted { keys } => delete(keys, changes),
     }
 }

@@ -4,9 +4,11 @@
 //! frozen task hub can be skipped.
 
 use crate::decide::Plan;
-use crate::state::tables::{DUE_ENDS, END_RULES};
-use crate::state::{CancelRequest, DEFAULT_GRACE, Deadline, InstanceKey, InstanceRecord, Request};
-use crate::{Effect, Event, read};
+use crate::state::tables::{DUE_ENDS, END_RULES, RESTORE_MARKS};
+use crate::state::{
+    CancelRequest, DEFAULT_GRACE, Deadline, InstanceKey, InstanceRecord, Request, RestoreMark,
+};
+use crate::{Effect, read};
 
 /// One command handles at most this many orchestrations, and no further ones after histories of this size in bytes.
 const INSTANCES: usize = 64;
@@ -32,7 +34,7 @@ impl Plan<'_> {
     /// Lets the deadlines and idle times of restored task hubs begin.
     pub(crate) fn resume_restored_hubs(&mut self) {
         for hub in read::resuming_hubs(self.view) {
-            self.push(Event::HubResumed { hub, time: self.clock });
+            self.put(&RESTORE_MARKS, hub, &RestoreMark { resumed: Some(self.clock) });
         }
     }
 

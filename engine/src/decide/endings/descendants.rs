@@ -10,10 +10,11 @@ use crate::command::{Feature, IndexChildren};
 use crate::decide::Plan;
 use crate::read::{self, GetChildren, Query as _};
 use crate::reply::{CommandResult, Reply};
+use crate::state::long_keys::child_key;
 use crate::state::message::{
     ChildRef, MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage,
 };
-use crate::state::tables::{CHILD_INDEX, INSTANCES};
+use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT, INSTANCES};
 use crate::state::{ChildIndex, InstanceKey, InstanceRecord, Receipt, TerminationCascade};
 use crate::view::{MeteredView, continue_if};
 
@@ -45,9 +46,11 @@ pub(crate) fn index_children(plan: &mut Plan<'_>, command: IndexChildren) -> Com
             break;
         }
     }
+    for (parent, at) in &children {
+        plan.put(&CHILDREN_BY_PARENT, child_key(parent, at), &());
+    }
     let done = through.is_none();
-    let index = ChildIndex { through, partitions: command.partitions };
-    plan.push(Event::ChildrenIndexed { children, index });
+    plan.put(&CHILD_INDEX, (), &ChildIndex { through, partitions: command.partitions });
     Ok(Reply::Progress { done })
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::command::{CopyEndRules, Feature};
 use crate::decide::Plan;
+use crate::read;
 use crate::reply::{CommandResult, Reply};
 use crate::state::tables::END_RULES;
 use crate::state::{EndRules, HubId, HubRecord, WorkLimits};
-use crate::{Event, read};
 
 /// Maximum length of [`EndRules::former_handlers`].
 const FORMER_HANDLERS: usize = 32;
@@ -15,7 +15,7 @@ const FORMER_HANDLERS: usize = 32;
 pub(crate) fn copy_end_rules(plan: &mut Plan<'_>, command: CopyEndRules) -> CommandResult {
     let CopyEndRules { hub, rules } = command;
     if read::lacks_end_rules(plan.view, hub, &rules) {
-        plan.push(Event::EndRulesWritten { hub, rules });
+        plan.put(&END_RULES, hub, &rules);
     }
     Ok(Reply::Done)
 }
@@ -61,10 +61,7 @@ impl Plan<'_> {
         let old = END_RULES.get(self.view, hub).unwrap_or_default();
         let rules = change(old.clone());
         if rules != old {
-            self.push(Event::EndRulesWritten {
-                hub,
-                rules: EndRules { revision: old.revision + 1, ..rules },
-            });
+            self.put(&END_RULES, hub, &EndRules { revision: old.revision + 1, ..rules });
         }
     }
 }

@@ -79,7 +79,7 @@ fn store_request_id(plan: &mut Plan<'_>, at: &InstanceKey, id: &str) -> bool {
     if is_known(period) || is_known(period.saturating_sub(1)) {
         return false;
     }
-    plan.push(Event::RequestSeen { at: at.clone(), period, id: id.to_owned() });
+    plan.put(&REQUEST_IDS, request_id_key(at, period, id), &());
     let (item, timer) = request_ids_timer(at.hub, period);
     if !TIMERS.contains(plan.view, &item) {
         plan.store_timer(item, timer);

@@ -11,13 +11,14 @@ use crate::command::{
 };
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Rejection, Reply};
-use crate::{Command, Effect, Event, HubId, InstanceKey, View, read};
+use crate::state::tables::FROZEN_HUBS;
+use crate::{Command, Effect, HubId, InstanceKey, View, read};
 
 pub(crate) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResult {
     if read::hub_closed(plan.view, command.hub) {
         return Err(Rejection::HubDeleted);
     }
-    plan.push(Event::FrozenSet { hub: command.hub, is_frozen: command.is_frozen });
+    plan.set_frozen(command.hub, command.is_frozen);
     plan.emit(read::first_end_of(plan.view, command.hub).map(|due| Effect::TimerSet { due }));
     if read::periods_begin(plan.view, command.hub).is_none() {
         plan.emit(Effect::TimerSet { due: read::AT_ONCE });
@@ -111,5 +112,14 @@ fn changed_hub(command: &Command) -> Option<HubId> {
         | Command::DeleteHub(_)
         | Command::ClearHub(_)
         | Command::ForgetHub(_) => None,
+    }
+}
+
+impl Plan<'_> {
+    pub(super) fn set_frozen(&mut self, hub: HubId, is_frozen: bool) {
+        match is_frozen {
+            true => self.put(&FROZEN_HUBS, hub, &()),
+            false => self.delete(&FROZEN_HUBS, hub),
+        }
     }
 }

@@ -48,7 +48,10 @@ pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult
     });
     all.revision = plan.stamp.sequence;
     plan.derive_from_limits(hub, &all);
-    plan.push(Event::LimitsWritten { hub, limits: all });
+    match all.limits.is_empty() {
+        true => plan.delete(&WORK_LIMITS, hub),
+        false => plan.put(&WORK_LIMITS, hub, &all),
+    }
     plan.emit(Effect::LimitsChanged);
     Ok(Reply::Done)
 }
@@ -56,7 +59,7 @@ pub(crate) fn set_limit(plan: &mut Plan<'_>, command: SetLimit) -> CommandResult
 pub(crate) fn update_permits(plan: &mut Plan<'_>, command: &UpdatePermits) -> CommandResult {
     let UpdatePermits { partition, owner, .. } = *command;
     if command.takes_over {
-        plan.push(Event::PermitsTakenOver { partition, owner });
+        plan.put(&PERMIT_OWNERS, partition, &owner);
     } else if PERMIT_OWNERS.get(plan.view, partition) != Some(owner) {
         return Err(Rejection::StalePermitOwner);
     }
@@ -75,7 +78,7 @@ pub(crate) fn update_permits(plan: &mut Plan<'_>, command: &UpdatePermits) -> Co
     let granted = requests.map(|request| grant(plan, &mut ledger, partition, request)).collect();
     for ((hub, key), counter) in ledger.counters {
         plan.emit(Effect::CounterChanged { hub, key: key.clone() });
-        plan.push(Event::CounterWritten { hub, key, counter });
+        plan.put(&LIMIT_COUNTERS, (hub, &key), &counter);
     }
     plan.emit(Effect::PermitsChanged);
     Ok(Reply::Permits { granted })
@@ -99,7 +102,7 @@ fn grant(
         }
         let permit = PermitRecord { key: key.clone(), counters: ledger.acquire(*hub, counters) };
         if !permit.counters.is_empty() {
-            plan.push(Event::PermitGranted { partition, permit });
+            plan.put(&PERMITS, (partition, &permit.key), &permit);
         }
     }
     if *has_more {
@@ -123,7 +126,8 @@ fn delete_unused_counters(plan: &mut Plan<'_>, requests: usize) {
     let cursor = found.get(count).map_or_else(Vec::new, |(key, _)| key.clone());
     let unused = found.into_iter().filter(|(key, counter)| is_unused(plan, key, counter));
     let keys = unused.map(|(key, _)| key).collect();
-    plan.push(Event::CountersSwept { keys, cursor });
+    plan.push(Event::RowsDeleted { keys });
+    plan.put(&COUNTER_CURSOR, (), &Raw(cursor.into()));
 }
 
 fn is_unused(plan: &Plan<'_>, key: &[u8], counter: &LimitCounter) -> bool {

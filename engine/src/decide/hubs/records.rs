@@ -152,7 +152,7 @@ pub(crate) fn set_settings(
     }
     hub.retention = Some(retention);
     if let Some(value) = values.get(HubRecord::FROZEN) {
-        plan.push(Event::FrozenSet { hub: id, is_frozen: !value.is_empty() });
+        plan.set_frozen(id, !value.is_empty());
         plan.emit(Effect::LimitsChanged);
     }
     hub.settings.extend(values);

@@ -3,6 +3,8 @@
 //! A partition has no index before the first of these commands. So replicas of older versions have the same rows until all
 //! nodes are upgraded.
 
+use bytes::Bytes;
+
 use crate::Event;
 use crate::decide::Plan;
 use crate::reply::{CommandResult, Reply};
@@ -30,6 +32,9 @@ pub(crate) fn index_terms(plan: &mut Plan<'_>) -> CommandResult {
         continue_if(index.through.is_none())
     });
     let done = index.through.is_none();
-    plan.push(Event::TermsIndexed { rows, index });
+    for key in rows {
+        plan.push(Event::RowWritten { key, row: Some(Bytes::new()) });
+    }
+    plan.put(&TERM_INDEX, (), &index);
     Ok(Reply::Progress { done })
 }

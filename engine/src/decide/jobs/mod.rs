@@ -40,7 +40,7 @@ pub(crate) fn create_job(plan: &mut Plan<'_>, command: CreateJob) -> CommandResu
         if !oldest.state().has_ended() {
             return Err(Rejection::TooManyJobs { oldest: oldest.number });
         }
-        plan.push(Event::RowsDeleted { keys: vec![JOBS.key((hub, oldest.number))] });
+        plan.delete(&JOBS, (hub, oldest.number));
     }
     write_job(plan, JobRecord { number, created: now, updated: now, ..command.job });
     Ok(Reply::Job { number })
@@ -109,7 +109,7 @@ pub(crate) fn advance_job(plan: &mut Plan<'_>, command: &AdvanceJob) -> CommandR
     progress.first_skipped.truncate(SKIPPED_KEPT);
     progress.finished = progress.cursor.is_none();
     let done = progress.finished;
-    plan.push(Event::JobAdvanced { hub, number, progress });
+    plan.put(&JOB_PROGRESS, (hub, number), &progress);
     Ok(Reply::Progress { done })
 }
 
