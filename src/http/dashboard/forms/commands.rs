@@ -245,7 +245,10 @@ fn curl(page: &Page, hub: &str, change: &Change) -> String {
         command += &format!(" -H \"Authorization: Bearer {token}\"");
     }
     let mut fields: Map<_, _> = body.as_object().cloned().unwrap_or_default();
-    fields.retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
+    // An empty value is the default, except that `once: false` exempts a name from a pattern.
+    let is_empty =
+        |value: &Value| [json!(null), json!(false), json!([]), json!({})].contains(value);
+    fields.retain(|name, value| !is_empty(value) || (name == "once" && value.is_boolean()));
     if !fields.is_empty() {
         command += &format!(
             " -H 'Content-Type: application/json' -d {}",
