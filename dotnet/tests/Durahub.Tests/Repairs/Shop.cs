@@ -54,7 +54,7 @@ public sealed class Shop : IAsyncDisposable
     /// <summary>Says whether the handler Refund compensates the orders that are cancelled or fail.</summary>
     public Task SetHandlerAsync(bool isOn)
     {
-        string[] handlers = isOn ? ["--on-cancel=Refund", "--on-failure=Refund", "--undoes"] : ["--on-cancel=off", "--on-failure=off"];
+        string[] handlers = isOn ? ["--on-cancel=Refund", "--on-failure=Refund", "--undoes"] : ["--on-cancel=never", "--on-failure=never"];
         return node.AskAsync(["hub", "rule", "default", "--orchestration", "Order", .. handlers]);
     }
 
