@@ -156,6 +156,14 @@ public sealed class SubscriptionTests
         foreach ((string id, DateTimeOffset period) in new[] { ("ann", begin), ("bob", begin + Day) })
         {
             await billing.Node.AskAsync("instance", "reset", id, "--to-end", "--yes");
+            if (id == "bob")
+            {
+                // His timer became due while he was terminated, so it gets the day that it had left.
+                await billing.Node.RunUntilIdleAsync();
+                Assert.Empty(billing.ChargesOf(id));
+                await billing.Node.AskAsync("time", "advance", "25h");
+            }
+
             await Wait.UntilAsync(() => billing.Books.EffectsOf(id).Contains("invoice"), $"{id} has got the invoice");
             await billing.RaiseAsync(id, "cancel");
             Assert.Equal(id == "ann" ? ["cancel"] : ["gold", "cancel"], await billing.MessagesAtEndAsync(id));
