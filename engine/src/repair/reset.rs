@@ -23,7 +23,7 @@ use crate::state::{InstanceRecord, Request, SkipReason};
 pub(super) fn reset(subject: Subject<'_>, wanted: &StepRef) -> Result<Rewrite, Refusal> {
     let Subject { history, record, options, .. } = subject;
     let target = find(history, wanted).ok_or((SkipReason::NoSuchStep, Vec::new()))?;
-    // `Subject::check` has refused the phases of a cancel.
+    // `Subject::check` has already refused an orchestration that is being cancelled.
     if !record.accepts(Request::Reset) {
         return Err((SkipReason::Terminating, Vec::new()));
     }
