@@ -42,12 +42,11 @@ fn main() -> Result<(), Failure> {
         configure().message_attribute(".durahub.peer.v1.ExportResponse", "#[derive(Eq, Hash)]");
     generate("peer", &["peer.proto"], peer.bytes(".").btree_map("."))?;
     let own_files = [
+        "rest.proto",
         "hubs.proto",
-        "instances.proto",
-        "entities.proto",
-        "jobs.proto",
+        "repairs.proto",
+        "limits.proto",
         "schedules.proto",
-        "time.proto",
         "scaler.proto",
     ];
     generate("durahub", &own_files, configure().btree_map("."))

@@ -43,8 +43,6 @@ pub const CALL_KEY_HEADER: &str = "durahub-call-key";
 pub const ENTITY_ID_LENGTH_HEADER: &str = "durahub-max-entity-id-length";
 /// Header with the size of the largest response that a client accepts (R10.3).
 pub const RECEIVE_BYTES_HEADER: &str = "durahub-max-receive-bytes";
-/// Header of a `SetLimit` request that must not end a pause, which may have begun since the client has read the limit.
-pub const KEEPS_PAUSE_HEADER: &str = "durahub-keeps-pause";
 
 impl wire::OrchestratorAction {
     /// Whether the action sends an entity operation with a note (R10.2).

@@ -12,7 +12,7 @@
 
 mod codec;
 mod extensions;
-mod instance;
+
 mod limit;
 #[cfg(feature = "testing")]
 pub mod mistakes;
@@ -42,10 +42,10 @@ mod own_wire {
 }
 
 pub use extensions::{
-    CALL_KEY_HEADER, ENTITY_ID_LENGTH_HEADER, Extensions, KEEPS_PAUSE_HEADER, KEY_HEADER,
-    KEY_REFUSED_TRAILER, KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER, RECEIVE_BYTES_HEADER,
+    CALL_KEY_HEADER, ENTITY_ID_LENGTH_HEADER, Extensions, KEY_HEADER, KEY_REFUSED_TRAILER,
+    KEY_SECONDS_HEADER, KNOWS_KEYS_HEADER, RECEIVE_BYTES_HEADER,
 };
-/// Durahub's own services. Generated from the files in `durahub/`.
+/// Durahub's own services, and the stored limits and schedules. Generated from the files in `durahub/`.
 pub use own_wire::durahub::v1 as own;
 /// The protocol between KEDA and an external scaler. Generated from `durahub/scaler.proto`.
 pub use own_wire::externalscaler as scaler;

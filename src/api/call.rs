@@ -5,7 +5,7 @@
 
 macro_rules! calls {
     ($($(#[$text:meta])* $name:ident,)*) => {
-        /// A call, by the name of its gRPC method.
+        /// A call, by the name in its audit line. That is the name of its gRPC method, if it has one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(clippy::enum_variant_names, reason = "the protocol has chosen the name `CallEntity`")]
         pub(crate) enum Call { $($(#[$text])* $name,)* }
@@ -22,10 +22,13 @@ macro_rules! calls {
 }
 
 calls! {
+    AdvanceTime,
+    ApplyFile,
     BackfillSchedule,
     CallEntity,
     CancelInstance,
     ChangeJob,
+    ChangeRule,
     ControlStep,
     CreateJob,
     CreateTaskHub,
@@ -58,7 +61,7 @@ calls! {
     TerminateInstance,
     TransferLeader,
     TriggerSchedule,
-    /// Any read that returns no payloads to a viewer. It has no gRPC method.
+    /// Any read that returns no payloads to a viewer.
     ViewTaskHub,
     WaiveHandler,
 }

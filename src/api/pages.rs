@@ -237,17 +237,6 @@ pub(super) fn page_size(field: &str, requested: i32) -> Result<usize, Status> {
     }
 }
 
-/// Converts the page size in a request to Durahub's own services. 0 means `default`.
-pub(super) fn own_page_size(requested: i32, default: usize) -> Result<usize, Status> {
-    match usize::try_from(requested) {
-        Ok(0) => Ok(default),
-        Ok(requested) if requested <= PAGE_MAX => Ok(requested),
-        _ => Err(Status::invalid_argument(format!(
-            "page_size: {requested} is out of range; use 0 to {PAGE_MAX}"
-        ))),
-    }
-}
-
 /// Content of a page token for lists of orchestrations: the cursor at which the next page begins. For clients, the
 /// token is opaque text.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use durahub_proto::own;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
+use utoipa::ToSchema;
 
 use super::Api;
-use super::model::SECOND;
+use super::model::{SECOND, Time};
 
 /// The node counts as idle if nothing has changed for this time.
 const QUIET_TIME: Duration = Duration::from_millis(5);
@@ -19,6 +20,22 @@ const WORK_TIMEOUT: Duration = Duration::from_secs(2);
 const STEPS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The clock never moves past the year 2200. Programs use later timers to wait forever, and times end in 2262.
 const LAST_TIME: i64 = 7_258_118_400 * SECOND;
+
+/// A request to move the clock forward.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AdvanceTime {
+    pub(crate) milliseconds: u64,
+}
+
+/// The clock after it has moved.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AdvancedTime {
+    pub(crate) now: Time,
+    /// Whether the clock has moved on while work was still running. The timers that this work creates are then late.
+    pub(crate) has_left_work_running: bool,
+}
 
 impl Api {
     /// Moves the clock to the next timer whenever the node is idle, until the future is dropped. With `needs_waiter`, a client must
@@ -35,10 +52,7 @@ impl Api {
     }
 
     /// Moves the clock forward. The clock stops at each timer on the way until the timer's work is done.
-    pub(crate) async fn advance_time(
-        &self,
-        request: own::AdvanceTimeRequest,
-    ) -> Result<own::AdvanceTimeResponse, Status> {
+    pub(crate) async fn advance_time(&self, request: AdvanceTime) -> Result<AdvancedTime, Status> {
         let clock = &self.0.clock;
         if !clock.is_movable() || !self.is_alone() {
             return Err(Status::failed_precondition(
@@ -67,8 +81,8 @@ impl Api {
         self.0.dispatch.skip_to(end);
         self.wait_for_work(&mut false).await;
         tracing::info!(by = %humantime::format_duration(Duration::from_millis(request.milliseconds)), "the clock has moved forward");
-        Ok(own::AdvanceTimeResponse {
-            now: clock.now(),
+        Ok(AdvancedTime {
+            now: Time(clock.now()),
             has_left_work_running: has_left_work_running && nanos > 0,
         })
     }

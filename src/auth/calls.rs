@@ -138,7 +138,6 @@ const LONG_LIVED: &[&str] = &[
     "/TaskHubSidecarService/WaitForInstanceStart",
     "/TaskHubSidecarService/WaitForInstanceCompletion",
     "/TaskHubSidecarService/StreamInstanceHistory",
-    "/durahub.v1.EntityService/CallEntity",
     "/externalscaler.ExternalScaler/StreamIsActive",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
@@ -158,6 +157,9 @@ macro_rules! unserved {
         [$(call(concat!("/", $service, "/", $method), Requirement::Unimplemented)),*]
     };
 }
+
+/// The call that carries a request of the REST API.
+pub(crate) const REST_CALL: &str = "/durahub.v1.RestService/Call";
 
 /// Calls of the gRPC port that this server implements.
 const SERVED: &[CallRule] = &[
@@ -190,57 +192,13 @@ const SERVED: &[CallRule] = &[
     call("/TaskHubSidecarService/AbandonTaskOrchestratorWorkItem", Requirement::Work),
     call("/TaskHubSidecarService/AbandonTaskEntityWorkItem", Requirement::Work),
     action("/TaskHubSidecarService/SkipGracefulOrchestrationTerminations", Requirement::Contribute),
-    // Every authenticated caller may list task hubs. The response contains only the task hubs in which the caller has a
-    // role.
-    call("/durahub.v1.TaskHubService/ListTaskHubs", Requirement::Identity),
-    action("/durahub.v1.TaskHubService/SetRetention", Requirement::Administer),
-    action("/durahub.v1.TaskHubService/SetSettings", Requirement::Administer),
-    call("/durahub.v1.TaskHubService/PreviewSettings", Requirement::Read),
-    call("/durahub.v1.TaskHubService/ListLimits", Requirement::Read),
-    action("/durahub.v1.TaskHubService/SetLimit", Requirement::Administer),
+    // The REST API checks the role for the request in the message.
+    call(REST_CALL, Requirement::Identity),
     call("/durahub.v1.TaskHubFileService/DiffFile", Requirement::Read),
     action("/durahub.v1.TaskHubFileService/ApplyFile", Requirement::Administer),
-    call("/durahub.v1.TaskHubFileService/ExportFile", Requirement::Read),
-    call("/durahub.v1.RuleService/ListRules", Requirement::Read),
-    call("/durahub.v1.RuleService/PreviewRule", Requirement::Read),
-    action("/durahub.v1.RuleService/ChangeRule", Requirement::Administer),
-    call("/durahub.v1.TaskHubHealthService/GetHealth", Requirement::Read),
-    call("/durahub.v1.InstanceService/ListInstances", Requirement::Read),
-    call("/durahub.v1.InstanceService/CountInstances", Requirement::Read),
-    call("/durahub.v1.InstanceService/GroupFailures", Requirement::Read),
-    call("/durahub.v1.InstanceService/GetWaitingReasons", Requirement::Read),
-    call("/durahub.v1.InstanceService/ListWorkers", Requirement::Read),
-    call("/durahub.v1.InstanceService/ListSteps", Requirement::Read),
-    call("/durahub.v1.InstanceService/ListExecutions", Requirement::Read),
-    call("/durahub.v1.InstanceService/PreviewRepair", Requirement::Read),
-    call("/durahub.v1.InstanceControlService/PreviewStep", Requirement::Read),
-    call("/durahub.v1.HoldService/GetHeldTurn", Requirement::Read),
-    action("/durahub.v1.InstanceControlService/CancelInstance", Requirement::Contribute),
-    action("/durahub.v1.InstanceService/ResetInstance", Requirement::Contribute),
-    action("/durahub.v1.InstanceService/ControlStep", Requirement::Contribute),
     call("/durahub.v1.RepairService/PlanRepair", Requirement::Read),
     action("/durahub.v1.RepairService/RepairInstance", Requirement::Contribute),
     action("/durahub.v1.HandlerService/WaiveHandler", Requirement::Contribute),
-    action("/durahub.v1.RetryService/ResendActivities", Requirement::Contribute),
-    action("/durahub.v1.InstanceService/SendEvent", Requirement::Contribute),
-    action("/durahub.v1.EntityService/CallEntity", Requirement::Contribute),
-    action("/durahub.v1.EntityRepairService/DeleteEntity", Requirement::Contribute),
-    call("/durahub.v1.EntityService/ListEntityLocks", Requirement::Read),
-    call("/durahub.v1.EntityService/GetEntityDetails", Requirement::Read),
-    call("/durahub.v1.JobService/ListJobs", Requirement::Read),
-    call("/durahub.v1.JobService/GetJob", Requirement::Read),
-    call("/durahub.v1.JobService/PreviewJob", Requirement::Read),
-    action("/durahub.v1.JobService/CreateJob", Requirement::Contribute),
-    action("/durahub.v1.JobService/ChangeJob", Requirement::Contribute),
-    call("/durahub.v1.ScheduleService/GetSchedule", Requirement::Read),
-    call("/durahub.v1.ScheduleService/ListSchedules", Requirement::Read),
-    action("/durahub.v1.ScheduleService/PutSchedule", Requirement::Contribute),
-    action("/durahub.v1.ScheduleService/PauseSchedule", Requirement::Contribute),
-    action("/durahub.v1.ScheduleService/ResumeSchedule", Requirement::Contribute),
-    action("/durahub.v1.ScheduleService/TriggerSchedule", Requirement::Contribute),
-    action("/durahub.v1.ScheduleService/BackfillSchedule", Requirement::Contribute),
-    action("/durahub.v1.ScheduleService/DeleteSchedule", Requirement::Contribute),
-    action("/durahub.v1.TimeService/AdvanceTime", Requirement::Operate),
     // The autoscaler KEDA names the task hub in the message and sends no headers.
     call("/externalscaler.ExternalScaler/IsActive", Requirement::ReadNamed),
     call("/externalscaler.ExternalScaler/StreamIsActive", Requirement::ReadNamed),
@@ -280,7 +238,29 @@ const PAGES: &[CallRule] = &[
 ];
 
 /// Calls that only the dashboard and the REST API have. Their other requests use the rules of the gRPC calls.
-const HTTP_ONLY: &[CallRule] = &[call("/http/ViewTaskHub", Requirement::View)];
+const HTTP_ONLY: &[CallRule] = &[
+    call("/http/ViewTaskHub", Requirement::View),
+    action("/http/SetRetention", Requirement::Administer),
+    action("/http/SetSettings", Requirement::Administer),
+    action("/http/SetLimit", Requirement::Administer),
+    action("/http/ChangeRule", Requirement::Administer),
+    action("/http/CancelInstance", Requirement::Contribute),
+    action("/http/ResetInstance", Requirement::Contribute),
+    action("/http/ControlStep", Requirement::Contribute),
+    action("/http/ResendActivities", Requirement::Contribute),
+    action("/http/SendEvent", Requirement::Contribute),
+    action("/http/CallEntity", Requirement::Contribute),
+    action("/http/DeleteEntity", Requirement::Contribute),
+    action("/http/CreateJob", Requirement::Contribute),
+    action("/http/ChangeJob", Requirement::Contribute),
+    action("/http/PutSchedule", Requirement::Contribute),
+    action("/http/PauseSchedule", Requirement::Contribute),
+    action("/http/ResumeSchedule", Requirement::Contribute),
+    action("/http/TriggerSchedule", Requirement::Contribute),
+    action("/http/BackfillSchedule", Requirement::Contribute),
+    action("/http/DeleteSchedule", Requirement::Contribute),
+    action("/http/AdvanceTime", Requirement::Operate),
+];
 
 const BACKEND: &[CallRule] = &unserved!(
     "durabletask.protos.backend.v1.BackendService":

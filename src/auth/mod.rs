@@ -44,6 +44,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
 pub use audit::AuditLog;
 pub use call_authorization::AuditSubject;
 pub(crate) use call_authorization::{DEFAULT_HUB, code_of};
+pub(crate) use calls::REST_CALL;
 pub(crate) use calls::rule_named;
 pub use calls::{CallRule, Requirement, all as all_calls, rpc};
 pub use identity::{Credentials, Identity, IdentityKind, Unauthenticated};

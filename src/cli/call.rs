@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::entity_service_client::EntityServiceClient;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
-use super::connect::{MAX_MESSAGE, Output, ServerArgs};
+use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
-use super::instance::{Input, Reconnect};
+use super::instance::Input;
+use super::reconnect::{RETRY_INTERVAL, Reconnect};
+use super::rest::RestCall;
 use super::{json, output};
+use crate::api::changes::CallRequest;
 use crate::api::model::{CallStatus, EntityCall};
 use crate::clock;
 use crate::input::duration;
@@ -40,16 +40,12 @@ pub(super) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyho
     // With a key, the command can repeat the call after the loss of a node.
     let random = || format!("{:016x}{:016x}", clock::entropy(), clock::entropy());
     let key = args.idempotency_key.unwrap_or_else(random);
-    let request = own::CallEntityRequest {
-        entity_id: args.id,
-        operation: args.operation,
-        input: args.input.payload()?.map(String::from),
-        idempotency_key: Some(key.clone()),
-        wait_milliseconds: None,
-    };
+    let request = CallRequest { input: args.input.payload()?.map(String::from) };
     let time = args.timeout.unwrap_or(Duration::MAX);
-    let call =
-        tokio::time::timeout(time.saturating_add(ANSWER_TIME), answer(server, hub, request, time));
+    let call = tokio::time::timeout(time.saturating_add(ANSWER_TIME), async {
+        let call = server.open(hub).await?.post(&["entities", &args.id, "calls", &args.operation]);
+        answer(call.body(request).key(Some(key.clone())), time).await
+    });
     let (call, reason, cause) = tokio::select! {
         call = call => (call.unwrap_or(Ok(None))?, Reason::TimedOut, "within --timeout"),
         Ok(()) = tokio::signal::ctrl_c() => (None, Reason::Other, "before the interruption"),
@@ -74,30 +70,18 @@ pub(super) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyho
 }
 
 /// Repeats the call until it has an answer. `None` if `time` is over first.
-async fn answer(
-    server: &ServerArgs,
-    hub: &str,
-    mut request: own::CallEntityRequest,
-    time: Duration,
-) -> anyhow::Result<Option<EntityCall>> {
-    let connection = server.connect(Some(hub)).await?;
-    let mut rpc = EntityServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
-    let (began, mut reconnect) = (Instant::now(), Reconnect::default());
+async fn answer(request: RestCall, time: Duration) -> Result<Option<EntityCall>, Failure> {
+    let (began, mut reconnect) = (Instant::now(), Reconnect::for_repeatable_call());
     let is_time_over = || began.elapsed() + Duration::from_millis(1) >= time;
     loop {
-        request.wait_milliseconds =
-            time.saturating_sub(began.elapsed()).as_millis().try_into().ok();
-        let interruption = match rpc.call_entity(request.clone()).await {
-            // The key makes the repetition safe, even if the outcome is unknown.
-            Err(status) if status.code() == Code::Unknown => Status::unavailable(status.message()),
-            Err(status) => status,
-            answer => match json::parse::<EntityCall>(answer)? {
-                call if call.status != CallStatus::Waiting => return Ok(Some(call)),
-                _ if is_time_over() => return Ok(None),
-                _ => Status::unavailable("the node has ended the wait"),
-            },
-        };
-        reconnect.wait_after(interruption).await?;
+        match request.clone().wait(time.saturating_sub(began.elapsed())).read::<EntityCall>().await
+        {
+            Ok(call) if call.status != CallStatus::Waiting => return Ok(Some(call)),
+            Ok(_) if is_time_over() => return Ok(None),
+            // The node has ended the wait.
+            Ok(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+            Err(failure) => reconnect.wait_after(failure).await?,
+        }
         if is_time_over() {
             return Ok(None);
         }

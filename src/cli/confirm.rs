@@ -32,7 +32,7 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
 
 /// Asks before instances are deleted, unless the server has counted none. A failed count must not prevent a purge.
 pub(super) fn ask_to_delete(
-    count: anyhow::Result<Count>,
+    count: Result<Count, Failure>,
     task_hub: &str,
     change: &str,
 ) -> anyhow::Result<()> {

@@ -16,6 +16,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::failure::{EXIT_CODES, Failure, Reason, add_causes};
+use super::rest::Rest;
 use super::{health, hub, output};
 use crate::cli::client_args::ClientArgs;
 use crate::input::choice;
@@ -177,6 +178,16 @@ impl ServerArgs {
     /// Connects a client of the Durable Task service for one task hub.
     pub(super) async fn connect_to_hub(&self, task_hub: &str) -> Result<Rpc, Failure> {
         Ok(durable_task_client(self.connect(Some(task_hub)).await?))
+    }
+
+    /// Connects for the work in a task hub. As for the SDKs, the server may create a missing one.
+    pub(super) async fn open(&self, task_hub: &str) -> Result<Rest, Failure> {
+        Ok(Rest::new(self.connect(Some(task_hub)).await?, &["hubs", task_hub]))
+    }
+
+    /// Connects for the requests below a path. This creates no task hub.
+    pub(super) async fn rest(&self, base: &[&str]) -> Result<Rest, Failure> {
+        Ok(Rest::new(self.connect(None).await?, base))
     }
 
     pub(super) fn has_credential(&self) -> bool {

@@ -1,23 +1,18 @@
 //! `durahub entity`: shows the state of entities and the owners of their locks, and signals, calls and deletes entities.
 
 use clap::Subcommand;
-use durahub_proto::own::entity_repair_service_client::EntityRepairServiceClient;
-use durahub_proto::own::entity_service_client::EntityServiceClient;
-use durahub_proto::{ErrorReason, own, wire};
+use durahub_proto::{ErrorReason, wire};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 
 use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::instance::Input;
+use super::rest::PAGE_MAX;
 use super::values::{Period, parse_future_time, parse_period, parse_time};
 use super::{call, confirm, json, output};
-use crate::api::model::EntityDetails;
+use crate::api::model::{DeletedEntity, EntityDetails, Lock, LockParty, Time};
 use crate::clock;
-use crate::engine::time::timestamp;
-
-/// Maximum number of entities that the command requests in one page.
-const PAGE_MAX: usize = 1000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EntityCommand {
@@ -150,13 +145,13 @@ pub(super) async fn run(
 
 async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
     let request = wire::GetEntityRequest { instance_id: id.to_owned(), include_state: true };
-    let mut rpc = server.connect_to_hub(hub).await?;
-    let answer = rpc.get_entity(request).await.map_err(Failure::from)?.into_inner();
-    // Other servers of the Durable Task protocol do not have this call.
-    let mut own = EntityServiceClient::new(server.connect(Some(hub)).await?);
-    let details =
-        own.get_entity_details(own::GetEntityDetailsRequest { entity_id: id.to_owned() }).await;
-    let details: EntityDetails = json::parse(details).unwrap_or_default();
+    let rest = server.open(hub).await?;
+    // Unlike the REST API, this call does not count the running operations as waiting.
+    let answer = rest.rpc().get_entity(request).await.map_err(Failure::from)?.into_inner();
+    let details: EntityDetails = match rest.get(&["entities", id]).read().await {
+        Err(failure) if failure.reason == Reason::NotFound => Default::default(),
+        details => details?,
+    };
     // For the SDKs, an entity without a state does not exist. But it can have operations.
     let without_state = (!details.operations.is_empty()).then(|| wire::EntityMetadata {
         instance_id: details.entity.entity_id,
@@ -179,12 +174,12 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
         Output::Table => {
             let mut rows = vec![
                 ("Entity", output::escape_controls(&entity.instance_id)),
-                ("Changed", output::time(entity.last_modified_time.as_ref())),
+                ("Changed", output::time(entity.last_modified_time.map(Time::from))),
                 ("Waiting", entity.backlog_queue_size.to_string()),
             ];
             rows.extend(details.waiting_reason.map(|it| ("Reason", output::escape_controls(&it))));
             rows.extend(
-                delayed.map(|due| ("Delayed signals", format!("until {}", json::time(due)))),
+                delayed.map(|due| ("Delayed signals", format!("until {}", output::time(due)))),
             );
             let mut text = |name, value: &Option<durahub_proto::Text>| {
                 rows.extend(
@@ -199,7 +194,7 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
                     "{}; the last was {} at {}: {}: {}",
                     failed.count,
                     failed.operation,
-                    json::time(failed.last_at),
+                    output::time(failed.last_at),
                     failed.error_type,
                     failed.error_message.unwrap_or_default()
                 );
@@ -238,16 +233,16 @@ async fn signal(
 }
 
 async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> anyhow::Result<()> {
-    let mut rpc = EntityRepairServiceClient::new(server.connect(Some(hub)).await?);
-    let request = own::DeleteEntityRequest { entity_id: id.clone(), waiting };
-    let own::DeleteEntityResponse { had_state, ended_operations, has_operations } =
-        match rpc.delete_entity(request).await {
-            Err(status)
-                if server.idempotent && ErrorReason::of(&status) == ErrorReason::EntityNotFound =>
+    let call = server.open(hub).await?.call("DELETE", &["entities", &id]);
+    let DeletedEntity { had_state, ended_operations, has_operations } =
+        match call.with("waiting", waiting).with("result", true).send().await {
+            Err(failure)
+                if server.idempotent
+                    && failure.error_reason == Some(ErrorReason::EntityNotFound) =>
             {
                 Default::default()
             }
-            answer => answer.map_err(Failure::from)?.into_inner(),
+            response => json::decode(&response?.body)?,
         };
     if has_operations {
         output::note("operations still wait, and can create a new state; --waiting ends them");
@@ -306,7 +301,7 @@ async fn list(
                 let locked_by = entity.locked_by.as_ref().map_or("-", |owner| owner.as_str());
                 [
                     output::escape_controls(&entity.instance_id),
-                    output::time(entity.last_modified_time.as_ref()),
+                    output::time(entity.last_modified_time.map(Time::from)),
                     entity.backlog_queue_size.to_string(),
                     output::escape_controls(locked_by),
                 ]
@@ -322,58 +317,29 @@ async fn list(
 }
 
 async fn locks(server: &ServerArgs, hub: &str, prefix: String) -> anyhow::Result<()> {
-    let mut rpc = EntityServiceClient::new(server.connect(Some(hub)).await?);
-    let (mut locks, mut after) = (Vec::new(), String::new());
-    loop {
-        let request = own::ListEntityLocksRequest { after, page_size: 0, prefix: prefix.clone() };
-        let page = rpc.list_entity_locks(request).await.map_err(Failure::from)?.into_inner();
-        locks.extend(page.locks);
-        after = page.next_after;
-        if after.is_empty() {
-            break;
-        }
+    let locks: Vec<Lock> =
+        server.open(hub).await?.get(&["locks"]).with("prefix", prefix).read_all().await?;
+    if server.output == Output::Json {
+        let locks = locks.iter().map(|lock| {
+            json!({
+                "entityId": lock.entity_id,
+                "holder": lock.owner,
+                "waiting": lock.waiting_count,
+                "firstWaiting": lock.waiting,
+                "waitingOperations": lock.waiting_operations,
+            })
+        });
+        return output::print_json(&json!({ "locks": locks.collect::<Vec<_>>() }));
     }
-    match server.output {
-        Output::Table => {
-            let head = ["ENTITY", "LOCKED BY", "SINCE", "WAITING", "NEXT", "WAITING SINCE"];
-            output::print(&output::list(head, &locks, |lock| {
-                let party = |party: Option<&own::LockParty>| match party {
-                    Some(party) => (
-                        output::escape_controls(&party.instance_id),
-                        output::time(since(party).as_ref()),
-                    ),
-                    None => ("-".to_owned(), "-".to_owned()),
-                };
-                let (owner, owned_since) = party(lock.holder.as_ref());
-                let (next, waiting_since) = party(lock.first_waiting.first());
-                let entity = output::escape_controls(&lock.entity_id);
-                [entity, owner, owned_since, lock.waiting.to_string(), next, waiting_since]
-            }))
-        }
-        Output::Json => {
-            let party = |party: &own::LockParty| {
-                json!({
-                    "instanceId": party.instance_id,
-                    "criticalSectionId": party.critical_section_id,
-                    "since": since(party).map(|time| time.to_string()),
-                })
-            };
-            let locks = locks.iter().map(|lock| {
-                json!({
-                    "entityId": lock.entity_id,
-                    "holder": lock.holder.as_ref().map(party),
-                    "waiting": lock.waiting,
-                    "firstWaiting": lock.first_waiting.iter().map(party).collect::<Vec<_>>(),
-                    "waitingOperations": lock.operations,
-                })
-            });
-            output::print_json(&json!({ "locks": locks.collect::<Vec<_>>() }))
-        }
-    }
-}
-
-/// Returns the time at which an orchestration got a lock or began to wait for it. `None` if the server does not know
-/// the time.
-fn since(party: &own::LockParty) -> Option<Timestamp> {
-    (party.since != 0).then(|| timestamp(party.since))
+    let party = |party: Option<&LockParty>| {
+        let id = party.map_or("-", |it| &it.instance_id);
+        (output::escape_controls(id), output::time(party.and_then(|it| it.since)))
+    };
+    let head = ["ENTITY", "LOCKED BY", "SINCE", "WAITING", "NEXT", "WAITING SINCE"];
+    output::print(&output::list(head, &locks, |lock| {
+        let (owner, owned_since) = party(lock.owner.as_ref());
+        let (next, waiting_since) = party(lock.waiting.first());
+        let entity = output::escape_controls(&lock.entity_id);
+        [entity, owner, owned_since, lock.waiting_count.to_string(), next, waiting_since]
+    }))
 }

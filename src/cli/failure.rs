@@ -56,6 +56,8 @@ pub(super) struct Failure {
     pub(super) reason: Reason,
     /// The reason in the JSON of the error.
     pub(super) error_reason: Option<ErrorReason>,
+    /// The code of the server's error. A broken connection counts as `UNAVAILABLE`.
+    pub(super) code: Option<Code>,
     message: String,
 }
 
@@ -72,12 +74,22 @@ impl Failure {
             | Reason::TimedOut
             | Reason::Differs => None,
         };
-        Failure { reason, error_reason, message: message.into() }
+        Failure { reason, error_reason, code: None, message: message.into() }
     }
 
     /// Replaces the general reason of the exit code.
     pub(super) fn because(self, error_reason: impl Into<Option<ErrorReason>>) -> Failure {
         Failure { error_reason: error_reason.into(), ..self }
+    }
+
+    /// Lets the refusal of an ended instance have the exit code for a command that changes nothing.
+    pub(super) fn unchanged_if_ended(self) -> Failure {
+        match self.error_reason {
+            Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating) => {
+                Failure { reason: Reason::Unchanged, ..self }
+            }
+            _ => self,
+        }
     }
 
     /// Fails, unless `--idempotent` accepts the state that the command has found. The message is then only a note.
@@ -120,7 +132,9 @@ impl From<Status> for Failure {
         // If the connection breaks, the message of the gRPC status is very general. Its source errors contain the real
         // cause.
         add_causes(&mut message, &status);
-        Failure::new(reason, message).because(ErrorReason::stated_in(&status))
+        let is_broken = std::error::Error::source(&status).is_some();
+        let code = Some(if is_broken { Code::Unavailable } else { status.code() });
+        Failure { reason, error_reason: ErrorReason::stated_in(&status), code, message }
     }
 }
 
@@ -170,7 +184,7 @@ mod tests {
             (Code::Unauthenticated, Reason::Denied),
             (Code::Internal, Reason::Other),
         ] {
-            let expected = Failure::new(reason, "x").because(None);
+            let expected = Failure { code: Some(code), ..Failure::new(reason, "x").because(None) };
             assert_eq!(Failure::from(Status::new(code, "x")), expected);
         }
         assert!(!Failure::from(Status::new(Code::Internal, "")).to_string().is_empty());

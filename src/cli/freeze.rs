@@ -2,32 +2,27 @@
 
 use std::time::Duration;
 
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use serde_json::json;
 
-use super::connect::ServerArgs;
-use super::failure::Failure;
 use super::output;
+use super::rest::Rest;
+use crate::api::model::Work;
 use crate::policy::hub_settings::FROZEN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Changes the setting. The call is never skipped, because it also completes a call that has failed halfway.
-pub(super) async fn set(server: &ServerArgs, name: &str, is_frozen: bool) -> anyhow::Result<()> {
-    let values = [(FROZEN.to_owned(), if is_frozen { "yes" } else { "no" }.to_owned())].into();
-    let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
-    rpc.set_settings(own::SetSettingsRequest { values }).await.map_err(Failure::from)?;
+pub(super) async fn set(hub: &Rest, is_frozen: bool) -> anyhow::Result<()> {
+    let values = json!({ FROZEN: if is_frozen { "yes" } else { "no" } });
+    hub.call("PATCH", &["settings"]).body(values).send().await?;
     Ok(())
 }
 
 /// Waits until no worker runs a work item of a frozen task hub. Their results would be missing in an earlier backup.
-pub(super) async fn wait_for_workers(server: &ServerArgs, name: &str) -> anyhow::Result<()> {
-    let mut rpc = InstanceServiceClient::new(server.connect(Some(name)).await?);
+pub(super) async fn wait_for_workers(hub: &Rest, name: &str) -> anyhow::Result<()> {
     let (mut shown, mut idle_answers) = (String::new(), 0);
     loop {
-        let answer = rpc.list_workers(own::ListWorkersRequest {}).await.map_err(Failure::from)?;
-        let own::ListWorkersResponse { running_items, missing_nodes, .. } = answer.into_inner();
+        let Work { running_items, missing_nodes, .. } = hub.get(&["work"]).read().await?;
         let obstacle = match (running_items, missing_nodes.first()) {
             (None, _) => "waiting for the leaders of all partitions".to_owned(),
             (Some(0), None) => String::new(),

@@ -4,20 +4,26 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{ErrorReason, own, wire};
+
+use durahub_proto::{ErrorReason, wire};
 use serde_json::{Value, json};
+use tonic::Code;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
+use super::rest::Rest;
 use super::{confirm, freeze, hub_file, hub_health, limit, output, resend, rule};
 use crate::api::hubs::hub_file::json_schema;
-use crate::engine::time::timestamp;
+use crate::api::model::{InstanceStatus, Items, Retention, TaskHub};
 use crate::input::choice::most_similar;
 use crate::input::duration;
 use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
 use crate::policy::retention;
+
+/// The statuses that have a retention.
+const ENDED: [InstanceStatus; 3] =
+    [InstanceStatus::Completed, InstanceStatus::Failed, InstanceStatus::Terminated];
 
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
@@ -123,13 +129,13 @@ enum HubCommand {
         name: Option<String>,
         /// Time to keep completed instances, from 1s to 10years. off: forever. default: the setting of the server.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
-        completed: Option<own::KeepFor>,
+        completed: Option<KeepFor>,
         /// Time to keep failed instances. The values are the same as for --completed.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
-        failed: Option<own::KeepFor>,
+        failed: Option<KeepFor>,
         /// Time to keep terminated instances. The values are the same as for --completed.
         #[arg(long, value_name = "TIME", value_parser = parse_retention)]
-        terminated: Option<own::KeepFor>,
+        terminated: Option<KeepFor>,
         /// At a terminal, do not ask before a shorter time deletes instances.
         #[arg(long)]
         yes: bool,
@@ -152,6 +158,10 @@ enum HubCommand {
     /// may start per second, in the whole cluster. `hub rule` sets these numbers. You can pause any name, even without a limit.
     Limit(limit::LimitArgs),
 }
+
+/// A retention in milliseconds. 0 means forever, and `None` the setting of the server.
+#[derive(Clone, Copy, Debug)]
+struct KeepFor(Option<u64>);
 
 /// One flag for each setting of a task hub.
 #[derive(Debug)]
@@ -235,15 +245,14 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
         HubCommand::Limit(limit) => limit::run(&args.server, flag, limit).await,
         HubCommand::Freeze { name } => {
             let name = flag.select(&args.server, name)?;
-            find(&args.server, &name).await?;
-            freeze::set(&args.server, &name, true).await?;
-            freeze::wait_for_workers(&args.server, &name).await?;
+            let hub = args.server.rest(&["hubs", &name]).await?;
+            freeze::set(&hub, true).await?;
+            freeze::wait_for_workers(&hub, &name).await?;
             print_done(args.server.output, &name, "is frozen, and no work runs")
         }
         HubCommand::Unfreeze { name } => {
             let name = flag.select(&args.server, name)?;
-            find(&args.server, &name).await?;
-            freeze::set(&args.server, &name, false).await?;
+            freeze::set(&args.server.rest(&["hubs", &name]).await?, false).await?;
             print_done(args.server.output, &name, "continues")
         }
         HubCommand::List => {
@@ -251,51 +260,46 @@ pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
                 Some(name) => vec![find(&args.server, name.trim()).await?],
                 None => list_hubs(&args.server).await?,
             };
-            let is_frozen = |it: &own::HubSetting| it.name == FROZEN && it.value == "yes";
-            for hub in hubs.iter().filter(|hub| hub.settings.iter().any(is_frozen)) {
+            for hub in hubs
+                .iter()
+                .filter(|hub| hub.settings.get(FROZEN).is_some_and(|it| it.value == "yes"))
+            {
                 output::note(&format!("task hub {} is frozen", hub.name));
             }
             print_hubs(args.server.output, &hubs)
         }
         HubCommand::Set { name, values: SettingArgs(values), yes } => {
             let name = flag.select(&args.server, name)?;
-            let mut hub = find(&args.server, &name).await?;
             if !values.is_empty() {
-                if !yes {
-                    confirm_settings(&args.server, &name, values.clone()).await?;
-                }
-                let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
-                let answer = rpc.set_settings(own::SetSettingsRequest { values }).await;
-                hub = answer.map_err(Failure::from)?.into_inner();
-                hub.warnings.iter().for_each(|warning| output::note(warning));
+                let rest = confirm_settings(&args.server, &name, &values, yes).await?;
+                rest.call("PATCH", &["settings"]).body(values).run().await?;
             }
-            match args.server.output {
-                Output::Json => output::print_json(&hub_json(&hub)),
-                Output::Table => {
-                    output::print(&output::list(["SETTING", "VALUE"], &hub.settings, |it| {
-                        [
-                            output::escape_controls(&it.name),
-                            it.value.clone() + if it.is_default { " (default)" } else { "" },
-                        ]
-                    }))
-                }
+            let hub = find(&args.server, &name).await?;
+            if args.server.output == Output::Json {
+                return output::print_json(&hub_json(&hub));
             }
+            output::print(&output::list(
+                ["SETTING", "VALUE"],
+                &Vec::from_iter(hub.settings),
+                |(name, it)| {
+                    [
+                        output::escape_controls(name),
+                        it.value.clone() + if it.is_default { " (default)" } else { "" },
+                    ]
+                },
+            ))
         }
         HubCommand::Retention { name, completed, failed, terminated, yes } => {
             let name = flag.select(&args.server, name)?;
-            let mut hub = find(&args.server, &name).await?;
-            let values =
-                retention_values([completed, failed, terminated].map(|it| Some(it?.milliseconds)));
+            let times = [completed, failed, terminated].map(|it| Some(it?.0));
+            let values = retention_values(times);
             if !values.is_empty() {
-                if !yes {
-                    confirm_settings(&args.server, &name, values).await?;
-                }
-                let mut rpc = TaskHubServiceClient::new(args.server.connect(Some(&name)).await?);
-                let request = own::SetRetentionRequest { completed, failed, terminated };
-                let answer = rpc.set_retention(request).await.map_err(Failure::from)?;
-                hub = answer.into_inner().task_hub.unwrap_or_default();
-                hub.warnings.iter().for_each(|warning| output::note(warning));
+                let rest = confirm_settings(&args.server, &name, &values, yes).await?;
+                let given =
+                    ENDED.iter().zip(times).filter_map(|(status, time)| Some((status, time?)));
+                rest.call("PATCH", &["retention"]).body(BTreeMap::from_iter(given)).run().await?;
             }
+            let hub = find(&args.server, &name).await?;
             match args.server.output {
                 Output::Table => print_hubs(Output::Table, &[hub]),
                 Output::Json => output::print_json(&hub_json(&hub)),
@@ -325,22 +329,25 @@ fn unchanged<'a>(server: &ServerArgs, name: &str, state: &'a str) -> Result<&'a 
     if server.idempotent { Ok(state) } else { Err(failure) }
 }
 
-/// Asks a person at a terminal if new settings delete instances.
+/// Connects for a change of settings, and asks a person at a terminal if the new ones delete instances.
 async fn confirm_settings(
     server: &ServerArgs,
     name: &str,
-    values: BTreeMap<String, String>,
-) -> anyhow::Result<()> {
-    if !confirm::has_terminal() {
-        return Ok(());
-    }
-    let mut rpc = TaskHubServiceClient::new(server.connect(Some(name)).await?);
-    match rpc.preview_settings(own::SetSettingsRequest { values }).await {
-        Err(status) if status.code() == tonic::Code::InvalidArgument => {
-            Err(Failure::from(status).into())
+    values: &BTreeMap<String, String>,
+    is_confirmed: bool,
+) -> anyhow::Result<Rest> {
+    let rest = server.rest(&["hubs", name]).await?;
+    if !is_confirmed && confirm::has_terminal() {
+        match rest.post(&["settings", "preview"]).body(values).read().await {
+            Err(failure)
+                if matches!(failure.code, Some(Code::InvalidArgument | Code::NotFound)) =>
+            {
+                return Err(failure.into());
+            }
+            count => confirm::ask_to_delete(count, name, "new retention")?,
         }
-        count => confirm::ask_to_delete(super::json::parse(count), name, "new retention"),
     }
+    Ok(rest)
 }
 
 /// Returns the task hub that a misspelt name probably means.
@@ -357,11 +364,11 @@ fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
 }
 
 /// Parses the value of `--completed`, `--failed` or `--terminated`.
-fn parse_retention(text: &str) -> Result<own::KeepFor, &'static str> {
-    retention::parse_retention(text).map(|milliseconds| own::KeepFor { milliseconds })
+fn parse_retention(text: &str) -> Result<KeepFor, &'static str> {
+    retention::parse_retention(text).map(KeepFor)
 }
 
-pub(super) async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own::TaskHub> {
+async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<TaskHub> {
     let hub = list_hubs(server).await?.into_iter().find(|hub| hub.name == name);
     Ok(hub.ok_or_else(|| {
         Failure::new(Reason::NotFound, format!("there is no task hub {name}"))
@@ -369,22 +376,14 @@ pub(super) async fn find(server: &ServerArgs, name: &str) -> anyhow::Result<own:
     })?)
 }
 
-async fn list_hubs(server: &ServerArgs) -> anyhow::Result<Vec<own::TaskHub>> {
-    let mut rpc = TaskHubServiceClient::new(server.connect(None).await?);
-    let (mut hubs, mut after) = (Vec::new(), String::new());
-    loop {
-        let request = own::ListTaskHubsRequest { after, page_size: 0 };
-        let page = rpc.list_task_hubs(request).await.map_err(Failure::from)?.into_inner();
-        hubs.extend(page.task_hubs);
-        after = page.next_after;
-        if after.is_empty() {
-            return Ok(hubs);
-        }
-    }
+async fn list_hubs(server: &ServerArgs) -> anyhow::Result<Vec<TaskHub>> {
+    let hubs: Items<TaskHub> =
+        server.rest(&["hubs"]).await?.get(&[]).with("current", true).read().await?;
+    Ok(hubs.items)
 }
 
 /// Formats a retention time for JSON, such as `7days`. `off` means that the server never deletes the instances.
-fn format_retention(time: &own::Retention) -> String {
+fn format_retention(time: &Retention) -> String {
     match time.milliseconds {
         0 => "off".to_owned(),
         time => humantime::format_duration(Duration::from_millis(time)).to_string(),
@@ -392,11 +391,11 @@ fn format_retention(time: &own::Retention) -> String {
 }
 
 /// Returns the retention times of completed, failed and terminated instances.
-fn retention_times(hub: &own::TaskHub) -> [own::Retention; 3] {
-    [&hub.completed, &hub.failed, &hub.terminated].map(|time| time.unwrap_or_default())
+fn retention_times(hub: &TaskHub) -> [Retention; 3] {
+    ENDED.map(|status| hub.retention[&status])
 }
 
-fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
+fn print_hubs(output: Output, hubs: &[TaskHub]) -> anyhow::Result<()> {
     if matches!(output, Output::Json) {
         let hubs = hubs.iter().map(hub_json);
         return output::print_json(&json!({ "taskHubs": hubs.collect::<Vec<_>>() }));
@@ -409,23 +408,20 @@ fn print_hubs(output: Output, hubs: &[own::TaskHub]) -> anyhow::Result<()> {
             } else {
                 duration::format(Duration::from_millis(time.milliseconds))
             };
-            kept + if time.configured { " (default)" } else { "" }
+            kept + if time.is_default { " (default)" } else { "" }
         });
-        let created = output::time(Some(&timestamp(hub.created)));
+        let created = output::time(hub.created_at);
         [hub.name.clone(), created, completed, failed, terminated]
     }))
 }
 
-fn hub_json(hub: &own::TaskHub) -> Value {
+fn hub_json(hub: &TaskHub) -> Value {
     let [completed, failed, terminated] = retention_times(hub)
-        .map(|time| json!({ "staysFor": format_retention(&time), "configured": time.configured }));
-    let setting = |it: &own::HubSetting| {
-        (it.name.clone(), json!({ "value": it.value, "isDefault": it.is_default }))
-    };
+        .map(|time| json!({ "staysFor": format_retention(&time), "configured": time.is_default }));
     json!({
-        "settings": Value::from_iter(hub.settings.iter().map(setting)),
+        "settings": hub.settings,
         "name": hub.name,
-        "createdAt": timestamp(hub.created).to_string(),
+        "createdAt": hub.created_at,
         "retention": { "completed": completed, "failed": failed, "terminated": terminated },
     })
 }

@@ -70,7 +70,7 @@ impl Input {
             Err(status) if status.code() == Code::InvalidArgument => {
                 Err(invalid(&self.path, status.message()).into())
             }
-            answer => json::parse(answer),
+            answer => Ok(json::decode(&answer.map_err(Failure::from)?.into_inner().json)?),
         }
     }
 
@@ -141,8 +141,8 @@ pub(super) async fn diff(
 }
 
 pub(super) async fn export(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
-    let answer = connect(server, task_hub).await?.export_file(own::ExportFileRequest {}).await;
-    print_file(server.output, &answer.map_err(Failure::from)?.into_inner().text)
+    let file = server.rest(&["hubs", task_hub]).await?.get(&["file"]).run().await?;
+    print_file(server.output, &file.body)
 }
 
 fn print_file(format: Output, text: &str) -> anyhow::Result<()> {

@@ -1,10 +1,8 @@
 //! `durahub hub health`: the runs, failures and durations of each name.
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::task_hub_health_service_client::TaskHubHealthServiceClient;
 
-use super::connect::{MAX_MESSAGE, Output, ServerArgs};
+use super::connect::{Output, ServerArgs};
 use super::hub_name::HubFlag;
 use super::{json, output};
 use crate::api::model::{HubHealth, NameHealth, RunError, short_error_type};
@@ -25,11 +23,9 @@ pub(super) async fn run(
     flag: &HubFlag,
     args: HealthArgs,
 ) -> anyhow::Result<()> {
-    let connection = server.connect(Some(&flag.select_or_default(server, args.hub)?)).await?;
-    let mut rpc =
-        TaskHubHealthServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
+    let rest = server.open(&flag.select_or_default(server, args.hub)?).await?;
     let health: HubHealth =
-        json::parse(rpc.get_health(own::GetHealthRequest { only: args.only.clone() }).await)?;
+        rest.get(&["health"]).with("only", args.only.as_deref().unwrap_or_default()).read().await?;
     if server.output == Output::Json {
         return json::print(&health);
     }
@@ -38,7 +34,7 @@ pub(super) async fn run(
             "the figures of node {node} are missing, because it does not answer or has an older version"
         ));
     }
-    let since = json::time(health.since.max(health.complete_since));
+    let since = output::time(health.since.max(health.complete_since));
     if health.names.is_empty() {
         let subject = args.only.map_or_else(
             || "nothing".to_owned(),
@@ -94,7 +90,7 @@ fn last_error(health: &NameHealth) -> String {
 fn notes(health: &NameHealth) -> String {
     let (name, mut text) = (output::escape_controls(&health.name), String::new());
     if let Some((trouble, since)) = health.trouble() {
-        text += &format!("{name} {trouble} since {}\n", json::time(since));
+        text += &format!("{name} {trouble} since {}\n", output::time(since));
     }
     for held in &health.held {
         text += &output::escape_controls(&format!(
@@ -119,8 +115,8 @@ fn notes(health: &NameHealth) -> String {
             |it| {
                 [
                     it.count.to_string(),
-                    json::time(it.first_at),
-                    json::time(it.last.at),
+                    output::time(it.first_at),
+                    output::time(it.last.at),
                     output::escape_controls(&it.last.instance_id),
                     output::escape_controls(&error_text(&it.last)),
                 ]

@@ -5,15 +5,15 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use durahub_proto::own;
-use durahub_proto::own::job_service_client::JobServiceClient;
 use prost_types::Timestamp;
 use serde_json::json;
 
-use super::connect::{ChangesData, Connection, Output, ServerArgs};
+use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
-use super::instance::{Input, Reconnect, preview_text};
-use super::json::{self, cell, parse};
+use super::instance::{Input, preview_text};
+use super::json::{self, cell};
+use super::reconnect::Reconnect;
+use super::rest::Rest;
 use super::values::{add_parser, filter_text, parse_time};
 use super::{confirm, output};
 use crate::api::actions::arguments_of;
@@ -134,7 +134,7 @@ impl CreateArgs {
             .into());
         }
         Ok(JobRequest {
-            q: filter,
+            q: if self.all { JobRequest::ALL.to_owned() } else { filter },
             as_of: self.as_of.map(Into::into),
             payload: input.or(reason),
             ..self.request.clone()
@@ -165,17 +165,11 @@ pub(super) async fn run(
     server: &ServerArgs,
     task_hub: &str,
 ) -> anyhow::Result<()> {
-    let mut jobs = Jobs {
-        rpc: JobServiceClient::new(server.connect(Some(task_hub)).await?),
-        server,
-        task_hub,
-    };
+    let jobs = Jobs { rest: server.open(task_hub).await?, server, task_hub };
     match command {
         JobCommand::Create(args) => jobs.create(&args).await,
         JobCommand::List => jobs.list().await,
-        JobCommand::Get { number, watch: false } => {
-            jobs.get(number).await.and_then(|job| jobs.print(&job))
-        }
+        JobCommand::Get { number, watch: false } => jobs.print(&jobs.get(number).await?),
         JobCommand::Get { number, watch: true } => jobs.watch(number).await,
         JobCommand::Pause(Number { number }) => {
             jobs.change(number, "pause", &[JobPhase::Paused]).await
@@ -188,16 +182,17 @@ pub(super) async fn run(
 }
 
 struct Jobs<'a> {
-    rpc: JobServiceClient<Connection>,
+    rest: Rest,
     server: &'a ServerArgs,
     task_hub: &'a str,
 }
 
 impl Jobs<'_> {
-    async fn create(&mut self, args: &CreateArgs) -> anyhow::Result<()> {
+    async fn create(&self, args: &CreateArgs) -> anyhow::Result<()> {
         let mut request = args.request()?;
-        let encoded = |request: &JobRequest| own::JobRequest { json: json!(request).to_string() };
-        let found: DryRun = parse(self.rpc.preview_job(encoded(&request)).await)?;
+        let call = self.rest.post(&["jobs"]);
+        let found: DryRun =
+            call.clone().body(JobRequest { dry_run: true, ..request.clone() }).read().await?;
         found.notes.iter().for_each(|note| output::note(note));
         let DryRun { affected, is_exact, .. } = found;
         let targets = output::instances_count(affected, is_exact);
@@ -227,28 +222,19 @@ impl Jobs<'_> {
             confirm::ask(&format!("Create this job in task hub {}?", self.task_hub), "job")?;
         }
         request.as_of = Some(found.as_of);
-        let CreatedJob { number: job } = parse(self.rpc.create_job(encoded(&request)).await)?;
+        let CreatedJob { number: job } = call.body(request).read().await?;
         logs::print_error(&format!(
             "job {job} begins in ten seconds; `durahub job stop {job}` ends it, and Ctrl-C does not\n"
         ));
-        if args.no_wait {
-            self.get(job).await.and_then(|job| self.print(&job))
-        } else {
-            self.watch(job).await
-        }
+        if args.no_wait { self.print(&self.get(job).await?) } else { self.watch(job).await }
     }
 
-    async fn get(&mut self, number: u32) -> anyhow::Result<Job> {
-        parse(self.rpc.get_job(own::GetJobRequest { number }).await)
+    async fn get(&self, number: u32) -> Result<Job, Failure> {
+        self.rest.get(&["jobs", &number.to_string()]).read().await
     }
 
     /// `phases` are those in which the action changes nothing.
-    async fn change(
-        &mut self,
-        number: u32,
-        action: &str,
-        phases: &[JobPhase],
-    ) -> anyhow::Result<()> {
+    async fn change(&self, number: u32, action: &str, phases: &[JobPhase]) -> anyhow::Result<()> {
         let mut job = self.get(number).await?;
         let phase = json::name(job.phase);
         if phases.contains(&job.phase) {
@@ -258,25 +244,22 @@ impl Jobs<'_> {
             )
             .unless(self.server.idempotent)?;
         } else {
-            job = parse(
-                self.rpc
-                    .change_job(own::ChangeJobRequest { number, action: action.to_owned() })
-                    .await,
-            )?;
+            self.rest.post(&["jobs", &number.to_string(), action]).run().await?;
+            job = self.get(number).await?;
         }
         self.print(&job)
     }
 
     /// Shows the progress on standard error, and then prints the job. Fails unless the job has finished.
-    async fn watch(&mut self, number: u32) -> anyhow::Result<()> {
+    async fn watch(&self, number: u32) -> anyhow::Result<()> {
         let (is_terminal, mut reconnect) = (std::io::stderr().is_terminal(), Reconnect::default());
         for poll in 0.. {
-            let job: Job = match self.rpc.get_job(own::GetJobRequest { number }).await {
-                Err(status) => {
-                    reconnect.wait_after(status).await?;
+            let job: Job = match self.get(number).await {
+                Err(failure) => {
+                    reconnect.wait_after(failure).await?;
                     continue;
                 }
-                answer => parse(answer)?,
+                Ok(job) => job,
             };
             let phase = json::name(job.phase);
             let has_ended = !ACTIVE.contains(&job.phase);
@@ -302,8 +285,8 @@ impl Jobs<'_> {
         Ok(())
     }
 
-    async fn list(&mut self) -> anyhow::Result<()> {
-        let list: Items<Job> = parse(self.rpc.list_jobs(own::ListJobsRequest {}).await)?;
+    async fn list(&self) -> anyhow::Result<()> {
+        let list: Items<Job> = self.rest.get(&["jobs"]).read().await?;
         if self.server.output == Output::Json {
             return json::print(&list);
         }
@@ -340,7 +323,7 @@ impl Jobs<'_> {
             ("Matches", output::instances_count(job.matches, job.is_exact)),
             ("Changed", job.changed.to_string()),
             ("Skipped", job.skipped.to_string()),
-            ("Created", format!("{} by {creator}", json::time(job.created_at))),
+            ("Created", format!("{} by {creator}", output::time(job.created_at))),
             ("Result", result.unwrap_or_default()),
         ];
         rows.retain(|(_, value)| !value.is_empty());

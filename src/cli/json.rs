@@ -1,25 +1,19 @@
-//! Reads and prints the answers that contain the JSON of the REST API. They have the types of `api::model`.
+//! Reads and prints the JSON of the REST API.
 
-use anyhow::Context as _;
-use durahub_proto::own::JsonResponse;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use tonic::{Response, Status};
 
-use super::failure::Failure;
+use super::failure::{Failure, Reason};
 use super::output;
-use crate::api::model::Time;
 
-pub(super) fn parse<T: DeserializeOwned>(
-    answer: Result<Response<JsonResponse>, Status>,
-) -> anyhow::Result<T> {
-    decode(&answer.map_err(Failure::from)?.into_inner().json)
-}
-
-fn decode<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
-    serde_json::from_str(text)
-        .context("cannot read the server's answer; use the binary of the server's version")
+pub(super) fn decode<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
+    serde_json::from_str(text).map_err(|error| {
+        let text = format!(
+            "cannot read the server's answer; use the binary of the server's version: {error}"
+        );
+        Failure::new(Reason::Other, text)
+    })
 }
 
 /// Prints an answer with its fields in the order of the alphabet.
@@ -37,15 +31,10 @@ pub(super) fn cell(text: &Option<String>) -> String {
     output::escape_controls(text.as_deref().unwrap_or_default())
 }
 
-/// Formats a time as the cell of a table.
-pub(super) fn time(time: impl Into<Option<Time>>) -> String {
-    output::time(time.into().map(Into::into).as_ref())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::model::Count;
+    use crate::api::model::{Count, Time};
 
     #[test]
     fn a_missing_field_is_an_error_and_an_unknown_one_is_not() {

@@ -1,15 +1,15 @@
 //! `durahub hub limit`: pauses and resumes work, and shows how much waits for the limits of a task hub.
 
 use clap::{ArgGroup, Args};
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::ErrorReason;
 use durahub_proto::own::{self, WorkKind};
-use durahub_proto::{ErrorReason, KEEPS_PAUSE_HEADER};
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
+use crate::api::model::{Items, Limit};
 use crate::input::duration;
 use crate::policy::limit_options::{NEVER, list_text, retry_time_text, time_or_never_text};
 
@@ -47,15 +47,14 @@ pub(super) struct LimitArgs {
 }
 
 impl LimitArgs {
-    /// Returns a limit without options. `None` if the arguments only ask for the list.
-    fn target(self) -> Option<own::Limit> {
-        let (kind, name) = match (self.activity, self.orchestration) {
-            (Some(name), _) => (WorkKind::Activity, name),
-            (_, Some(name)) => (WorkKind::Orchestrator, name),
-            _ => (WorkKind::Entity, self.entity?),
-        };
-        let per_tag = self.per_tag.unwrap_or_default();
-        Some(own::Limit { kind: kind.into(), name, per_tag, ..Default::default() })
+    /// The kind and the name of the work. `None` if the arguments only ask for the list.
+    fn target(&self) -> Option<(&str, &str)> {
+        let names = [
+            ("activity", &self.activity),
+            ("orchestration", &self.orchestration),
+            ("entity", &self.entity),
+        ];
+        names.into_iter().find_map(|(kind, name)| Some((kind, name.as_deref()?)))
     }
 }
 
@@ -65,31 +64,25 @@ pub(super) async fn run(
     flag: &HubFlag,
     args: LimitArgs,
 ) -> anyhow::Result<()> {
-    let (hub, pauses) = (flag.select(server, args.hub.clone())?, args.pause);
-    let mut rpc = TaskHubServiceClient::new(server.connect(Some(&hub)).await?);
-    let mut answer = rpc.list_limits(own::ListLimitsRequest {}).await.map_err(Failure::from)?;
-    if let Some(target) = args.target() {
-        let mut stored = answer.get_ref().limits.iter().flat_map(|it| &it.limit);
-        let old = stored.find(|it| it.has_same_target(&target)).cloned();
-        if let Some(limit) = old.or_else(|| pauses.then_some(target)) {
-            let mut request = tonic::Request::new(limit.with_pause(pauses));
-            if pauses {
-                request.metadata_mut().insert(KEEPS_PAUSE_HEADER, 1.into());
+    let hub = flag.select(server, args.hub.clone())?;
+    let (rest, mut warnings) = (server.rest(&["hubs", &hub]).await?, Vec::new());
+    if let Some((kind, name)) = args.target() {
+        let call = rest.post(&["limits", kind, name, if args.pause { "pause" } else { "resume" }]);
+        match call.with("perTag", args.per_tag.as_deref().unwrap_or_default()).run().await {
+            Err(failure) if failure.error_reason == Some(ErrorReason::NotFound) => {
+                let text = format!(
+                    "task hub {hub} has no such limit, so nothing has changed; `durahub hub limit {hub}` lists its limits"
+                );
+                let failure = Failure::new(Reason::Unchanged, text).because(ErrorReason::NotFound);
+                failure.unless(server.idempotent)?;
             }
-            answer = rpc.set_limit(request).await.map_err(Failure::from)?;
-        } else {
-            let text = format!(
-                "task hub {hub} has no such limit, so nothing has changed; `durahub hub limit {hub}` lists its limits"
-            );
-            let failure = Failure::new(Reason::Unchanged, text).because(ErrorReason::NotFound);
-            failure.unless(server.idempotent)?;
+            response => warnings = response?.warnings,
         }
     }
-    let limits = answer.into_inner().limits;
-    limits.iter().filter(|it| !it.warning.is_empty()).for_each(|it| output::note(&it.warning));
-    let limits = limits.into_iter();
-    let limits: Vec<_> =
-        limits.map(|it| (it.limit.unwrap_or_default(), it.running, it.waiting)).collect();
+    let Items::<Limit> { items, .. } = rest.get(&["limits"]).read().await?;
+    let is_new = |text: &&String| !warnings.iter().any(|it| it.contains(*text));
+    items.iter().flat_map(|it| &it.warning).filter(is_new).for_each(|it| output::note(it));
+    let limits = Vec::from_iter(items.iter().map(|it| (it.stored(), it.running, it.waiting)));
     if server.output == Output::Json {
         let time_or_never = |time: std::time::Duration| match time.is_zero() {
             true => NEVER.to_owned(),
@@ -110,7 +103,7 @@ pub(super) async fn run(
                 "retryExcept": limit.retry_except,
                 "once": limit.once,
                 "batch": limit.batch,
-                "running": limit.concurrent.map(|_| running),
+                "running": running,
                 "waiting": waiting,
                 "isPaused": limit.is_paused(),
                 "resumesWith": limit.resumes_with,
@@ -145,7 +138,7 @@ pub(super) async fn run(
             },
             limit.per_second.map(|rate| rate.to_string()),
             has_grace.then(|| duration::format(limit.grace())),
-            limit.concurrent.map(|_| running.to_string()),
+            running.map(|count| count.to_string()),
             limit.lease().map(duration::format),
             limit.timeout_milliseconds.map(time_or_never_text),
             limit.deadline_milliseconds.map(time_or_never_text),

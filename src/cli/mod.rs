@@ -13,7 +13,7 @@
 //! | 78 | the data directory of the node is incomplete, damaged or a copy, or the cluster rejected the node |
 //!
 //! The commands in [`hub`], [`instance`], [`job`], [`entity`], [`schedule`], [`worker`], [`cluster`] and [`backup`] are clients
-//! of a running server. [`values`] reads their flags, [`connect`] opens connections, [`confirm`] asks before large
+//! of a running server. [`values`] reads their flags, [`connect`] opens connections, [`rest`] sends requests, [`confirm`] asks before large
 //! changes, [`failure`] defines the exit codes, and [`output`] formats the responses.
 
 mod backup;
@@ -38,8 +38,10 @@ mod job;
 mod json;
 mod limit;
 pub(crate) mod output;
+mod reconnect;
 mod replay;
 mod resend;
+mod rest;
 mod rule;
 mod scale_in;
 mod schedule;

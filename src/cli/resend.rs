@@ -1,14 +1,13 @@
 //! `durahub hub resend`: sends the activities again that the server retries, or that workers have given back too often.
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::retry_service_client::RetryServiceClient;
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
+use crate::api::changes::ResentActivities;
 
 #[derive(Args, Debug)]
 pub(super) struct ResendArgs {
@@ -25,9 +24,8 @@ pub(super) async fn run(
     args: ResendArgs,
 ) -> anyhow::Result<()> {
     let hub = flag.select(server, args.hub)?;
-    let mut rpc = RetryServiceClient::new(server.connect(Some(&hub)).await?);
-    let request = own::ResendActivitiesRequest { name: args.activity.clone() };
-    let count = rpc.resend_activities(request).await.map_err(Failure::from)?.into_inner().count;
+    let call = server.open(&hub).await?.post(&["activities", &args.activity, "resend"]);
+    let ResentActivities { count } = call.read().await?;
     if count == 0 {
         let text = format!(
             "no activity with the name {} waits for its next attempt, so nothing has changed; \

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
-use durahub_proto::own::rule_service_client::RuleServiceClient;
-use durahub_proto::own::{self, WorkKind};
-use tonic::{Code, Response, Status};
+use durahub_proto::own::WorkKind;
+use tonic::Code;
 
-use super::connect::{Connection, Output, ServerArgs};
+use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_file::changes_text;
 use super::hub_name::HubFlag;
+use super::rest::RestCall;
 use super::{confirm, json, output};
 use crate::api::hubs::hub_file::{RULE_FLAGS, Report, RuleList};
 
@@ -135,33 +135,23 @@ pub(super) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> 
         yes,
         options: OptionArgs(options),
     } = args;
-    let names = [
-        (WorkKind::Activity, activity),
-        (WorkKind::Orchestrator, orchestration),
-        (WorkKind::Entity, entity),
-    ];
-    let target = names
-        .into_iter()
-        .find_map(|(kind, name)| Some(own::RuleTarget { kind: kind.into(), name: name? }));
-    if options.is_empty() {
-        return list(server, &flag.select_or_default(server, hub)?, target).await;
-    }
-    let request = own::ChangeRuleRequest {
-        target,
-        per_tag: per_tag.unwrap_or_default(),
-        options: options.into_iter().collect(),
-        allows_deletion: yes,
+    let names = [("activity", activity), ("orchestration", orchestration), ("entity", entity)];
+    let (kind, name) =
+        names.into_iter().find_map(|(kind, name)| Some((kind, name?))).unwrap_or_default();
+    let rules = async |hub: &str, method| {
+        let rules = server.rest(&["hubs", hub]).await?.call(method, &["rules"]);
+        anyhow::Ok(rules.with("kind", kind).with("name", &name))
     };
-    change(server, &flag.select(server, hub)?, request).await
+    if options.is_empty() {
+        return list(server, rules(&flag.select_or_default(server, hub)?, "GET").await?).await;
+    }
+    let hub = flag.select(server, hub)?;
+    let call = rules(&hub, "PATCH").await?.with("perTag", per_tag.unwrap_or_default());
+    change(server, &hub, call.body(options), yes).await
 }
 
-async fn list(
-    server: &ServerArgs,
-    hub: &str,
-    target: Option<own::RuleTarget>,
-) -> anyhow::Result<()> {
-    let answer = connect(server, hub).await?.list_rules(own::ListRulesRequest { target }).await;
-    let list: RuleList = json::parse(answer)?;
+async fn list(server: &ServerArgs, call: RestCall) -> anyhow::Result<()> {
+    let list: RuleList = call.read().await?;
     list.warnings.iter().for_each(|warning| output::note(warning));
     if server.output == Output::Json {
         return json::print(&list);
@@ -176,20 +166,20 @@ async fn list(
 async fn change(
     server: &ServerArgs,
     hub: &str,
-    mut request: own::ChangeRuleRequest,
+    call: RestCall,
+    mut allows_deletion: bool,
 ) -> anyhow::Result<()> {
-    let mut rpc = connect(server, hub).await?;
-    if !request.allows_deletion {
-        let deletions = report_of(rpc.preview_rule(request.clone()).await)?.deletions;
+    if !allows_deletion {
+        let deletions = report_of(call.clone().with("dryRun", true)).await?.deletions;
         for deletion in &deletions {
             output::note(&format!("with this rule, {deletion}, which is sooner than before"));
         }
         if !deletions.is_empty() {
             confirm::ask(&format!("Change task hub {hub}?"), "shorter idle time")?;
-            request.allows_deletion = true;
+            allows_deletion = true;
         }
     }
-    let report = report_of(rpc.change_rule(request).await)?;
+    let report = report_of(call.with("allowDeletion", allows_deletion)).await?;
     report.warnings.iter().for_each(|warning| output::note(warning));
     match server.output {
         Output::Json => json::print(&report),
@@ -198,15 +188,9 @@ async fn change(
     }
 }
 
-fn report_of(answer: Result<Response<own::JsonResponse>, Status>) -> anyhow::Result<Report> {
-    match answer {
-        Err(status) if status.code() == Code::InvalidArgument => {
-            Err(Failure::new(Reason::Usage, status.message()).into())
-        }
-        answer => json::parse(answer),
-    }
-}
-
-async fn connect(server: &ServerArgs, hub: &str) -> Result<RuleServiceClient<Connection>, Failure> {
-    Ok(RuleServiceClient::new(server.connect(Some(hub)).await?))
+async fn report_of(call: RestCall) -> Result<Report, Failure> {
+    call.read().await.map_err(|failure| match failure.code {
+        Some(Code::InvalidArgument) => Failure::new(Reason::Usage, failure.to_string()),
+        _ => failure,
+    })
 }

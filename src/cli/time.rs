@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use durahub_proto::own::AdvanceTimeRequest;
-use durahub_proto::own::time_service_client::TimeServiceClient;
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
-use super::failure::{EXIT_CODES, Failure};
+use super::failure::EXIT_CODES;
 use super::output;
-use crate::engine::time::timestamp;
+use crate::api::model::{AdvanceTime, AdvancedTime};
 use crate::input::duration;
 
 /// Arguments of `durahub time`.
@@ -39,11 +37,10 @@ enum TimeCommand {
 /// Runs a command and prints its output.
 pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
     let TimeCommand::Advance { duration } = args.command;
-    let request =
-        AdvanceTimeRequest { milliseconds: duration.as_millis().try_into().unwrap_or(u64::MAX) };
-    let mut rpc = TimeServiceClient::new(args.server.connect(None).await?);
-    let answer = rpc.advance_time(request).await.map_err(Failure::from)?.into_inner();
-    let now = output::time(Some(&timestamp(answer.now)));
+    let request = AdvanceTime { milliseconds: duration::milliseconds(duration) };
+    let answer: AdvancedTime =
+        args.server.rest(&["time"]).await?.post(&["advance"]).body(request).read().await?;
+    let now = output::time(answer.now);
     let warning = answer.has_left_work_running.then_some(
         "work was still running after two seconds, so the clock has moved on without it, and its later timers have not fired; \
          wait for that work before you move the clock; a held instance counts as such work",

@@ -1,13 +1,12 @@
 //! `durahub worker`: shows the connected workers, and the work that none of them accepts.
 
 use clap::Subcommand;
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::{Value, json};
 
 use super::connect::{ChangesData, Output, ServerArgs};
-use super::failure::Failure;
+
 use super::output;
+use crate::api::model::{ItemKind, Slots, UnclaimedName, Work, Worker};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum WorkerCommand {
@@ -32,9 +31,7 @@ pub(super) async fn run(
     server: &ServerArgs,
     task_hub: &str,
 ) -> anyhow::Result<()> {
-    let mut rpc = InstanceServiceClient::new(server.connect(Some(task_hub)).await?);
-    let answer = rpc.list_workers(own::ListWorkersRequest {}).await.map_err(Failure::from)?;
-    let answer = answer.into_inner();
+    let answer: Work = server.open(task_hub).await?.get(&["work"]).read().await?;
     match server.output {
         Output::Table => output::print(&table(task_hub, &answer)),
         Output::Json => output::print_json(&json!({
@@ -46,7 +43,7 @@ pub(super) async fn run(
     }
 }
 
-fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
+fn table(task_hub: &str, answer: &Work) -> String {
     let mut text = if answer.workers.is_empty() {
         format!("no worker is connected to task hub {task_hub}\n")
     } else {
@@ -61,15 +58,14 @@ fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
             "STATE",
         ];
         output::list(head, &answer.workers, |worker| {
-            let name = if worker.name.is_empty() { &worker.address } else { &worker.name };
             [
-                output::escape_controls(name),
+                output::escape_controls(&worker.name),
                 output::escape_controls(&worker.sdk),
                 worker.node.to_string(),
-                output::age(worker.connected.as_ref()),
-                slots(worker.orchestrators.as_ref()),
-                slots(worker.activities.as_ref()),
-                slots(worker.entities.as_ref()),
+                output::age(worker.connected_at),
+                slots(&worker.slots[&ItemKind::Orchestrator]),
+                slots(&worker.slots[&ItemKind::Activity]),
+                slots(&worker.slots[&ItemKind::Entity]),
                 if worker.is_silent { "silent" } else { "ok" }.to_owned(),
             ]
         })
@@ -87,11 +83,11 @@ fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
         text += &output::list(head, &answer.unclaimed, |work| {
             let version = if work.version.is_empty() { "-" } else { &work.version };
             [
-                kind(work).to_owned(),
+                work.kind.name().to_owned(),
                 output::escape_controls(&work.name),
                 output::escape_controls(version),
                 work.waiting.to_string(),
-                output::age(work.since.as_ref()),
+                output::age(work.since),
             ]
         });
     }
@@ -99,48 +95,28 @@ fn table(task_hub: &str, answer: &own::ListWorkersResponse) -> String {
 }
 
 /// Formats how many work items of one kind a worker executes and accepts.
-fn slots(slots: Option<&own::Slots>) -> String {
-    match slots {
-        Some(slots) if slots.is_filtered && slots.names.is_empty() => "-".to_owned(),
-        Some(slots) => format!("{}/{}", slots.used, slots.total),
-        None => "-".to_owned(),
+fn slots(slots: &Slots) -> String {
+    match slots.names.as_deref() {
+        Some([]) => "-".to_owned(),
+        _ => format!("{}/{}", slots.used, slots.total),
     }
 }
 
-fn kind(work: &own::UnclaimedWork) -> &'static str {
-    match work.kind() {
-        own::WorkKind::Orchestrator => "orchestrator",
-        own::WorkKind::Activity => "activity",
-        own::WorkKind::Entity => "entity",
-    }
-}
-
-fn worker_json(worker: &own::Worker) -> Value {
-    let slots = |slots: Option<&own::Slots>| {
-        let slots = slots.cloned().unwrap_or_default();
-        let names = slots.is_filtered.then_some(slots.names);
-        json!({ "used": slots.used, "total": slots.total, "names": names })
-    };
+fn worker_json(worker: &Worker) -> Value {
     json!({
-        "name": worker.name,
+        "name": if worker.name == worker.address { "" } else { &worker.name },
         "address": worker.address,
         "sdk": worker.sdk,
         "identity": worker.identity,
         "node": worker.node,
         "isSilent": worker.is_silent,
-        "connectedAt": worker.connected.map(|time| time.to_string()),
-        "orchestrators": slots(worker.orchestrators.as_ref()),
-        "activities": slots(worker.activities.as_ref()),
-        "entities": slots(worker.entities.as_ref()),
+        "connectedAt": worker.connected_at,
+        "orchestrators": worker.slots[&ItemKind::Orchestrator],
+        "activities": worker.slots[&ItemKind::Activity],
+        "entities": worker.slots[&ItemKind::Entity],
     })
 }
 
-fn unclaimed_json(work: &own::UnclaimedWork) -> Value {
-    json!({
-        "kind": kind(work),
-        "name": work.name,
-        "version": work.version,
-        "waiting": work.waiting,
-        "since": work.since.map(|time| time.to_string()),
-    })
+fn unclaimed_json(work: &UnclaimedName) -> Value {
+    json!(UnclaimedName { name: work.name.to_lowercase(), ..work.clone() })
 }

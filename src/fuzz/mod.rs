@@ -131,7 +131,7 @@ pub fn configuration(input: &[u8]) {
 /// The filter language of lists and jobs.
 pub fn filter(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
-    let parse = |text: &str| language::parse("filter", text, Default::default(), NOW);
+    let parse = |text: &str| language::parse(text, Default::default(), NOW);
     let _ = (parse(&text), parse(&language::with_fixed_times(&text, NOW)));
     if let Ok(filter) = parse(&format!("name:{}", crate::input::words::exactly(&text))) {
         assert_eq!(filter.name, text, "a quoted value keeps its meaning");

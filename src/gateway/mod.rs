@@ -9,19 +9,19 @@
 //! - [`work_items`]: the stream of that service from which a worker receives its work;
 //! - [`worker_names`]: the header in which a worker states its names;
 //! - [`encoded_streams`], [`joined_frames`]: send long histories with few copies and few writes;
-//! - [`own_services`], [`jobs`]: Durahub's own services for the command line;
+//! - [`own_services`]: Durahub's own services, above all the REST API for the command line;
 //! - [`operators`]: the requests of `durahub cluster`;
 //! - [`scaler`]: the service that KEDA calls to scale workers;
 //! - [`layers`]: metrics, authorization, deadline and limits of every call.
 
 mod completions;
 mod encoded_streams;
-mod jobs;
+
 mod joined_frames;
 mod layers;
 mod operators;
 mod own_services;
-mod repairs;
+
 mod scaler;
 mod server;
 mod services;

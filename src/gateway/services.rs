@@ -7,21 +7,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use durahub_proto::own::entity_repair_service_server::EntityRepairServiceServer;
-use durahub_proto::own::entity_service_server::EntityServiceServer;
 use durahub_proto::own::handler_service_server::HandlerServiceServer;
-use durahub_proto::own::hold_service_server::HoldServiceServer;
-use durahub_proto::own::instance_control_service_server::InstanceControlServiceServer;
-use durahub_proto::own::instance_service_server::InstanceServiceServer;
-use durahub_proto::own::job_service_server::JobServiceServer;
 use durahub_proto::own::repair_service_server::RepairServiceServer;
-use durahub_proto::own::retry_service_server::RetryServiceServer;
-use durahub_proto::own::rule_service_server::RuleServiceServer;
-use durahub_proto::own::schedule_service_server::ScheduleServiceServer;
+use durahub_proto::own::rest_service_server::RestServiceServer;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileServiceServer;
-use durahub_proto::own::task_hub_health_service_server::TaskHubHealthServiceServer;
-use durahub_proto::own::task_hub_service_server::TaskHubServiceServer;
-use durahub_proto::own::time_service_server::TimeServiceServer;
 use durahub_proto::scaler::external_scaler_server::ExternalScalerServer;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarServiceServer;
 use hyper::HeaderMap;
@@ -38,6 +27,7 @@ use crate::api::Api;
 use crate::auth::CallRule;
 use crate::auth::call_authorization::hub;
 use crate::engine::HubId;
+use crate::http::RestForwarder;
 use crate::telemetry::health::Health;
 
 /// Maximum time for which a call waits while the node starts.
@@ -67,9 +57,9 @@ impl Services {
     }
 
     /// Starts all other services.
-    pub(crate) fn start(&self, api: Api) {
+    pub(crate) fn start(&self, api: Api, rest: RestForwarder) {
         let _ = self.api.set(api.clone());
-        self.routes.send_replace(Some(routes(api)));
+        self.routes.send_replace(Some(routes(api, rest)));
     }
 
     /// Returns the number of a call's task hub, if the services have started and this node knows the task hub.
@@ -104,48 +94,24 @@ impl Services {
 }
 
 /// Creates the services for clients, workers and autoscalers.
-pub(crate) fn routes(api: Api) -> Routes {
+pub(crate) fn routes(api: Api, rest: RestForwarder) -> Routes {
     // tonic does not limit the size of messages here. The throttle limits all requests (R1.24, R1.25), and the
     // `api` module limits responses.
     let sidecar = TaskHubSidecarServiceServer::new(SidecarService(api.clone()))
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
-    let own = OwnServices(api.clone());
-    let task_hubs = TaskHubServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let files = TaskHubFileServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let rules = RuleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let health = TaskHubHealthServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let instances = InstanceServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let schedules = ScheduleServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let jobs = JobServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let time = TimeServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let control =
-        InstanceControlServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let repairs = EntityRepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let handlers = HandlerServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let holds = HoldServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let families = RepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let retries = RetryServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX);
-    let entities = EntityServiceServer::new(own).max_decoding_message_size(usize::MAX);
-    let scaler =
-        ExternalScalerServer::new(ScalerService(api.clone())).max_decoding_message_size(usize::MAX);
+    let own = OwnServices { api: api.clone(), rest };
     let routes = Routes::new(sidecar)
-        .add_service(task_hubs)
-        .add_service(files)
-        .add_service(rules)
-        .add_service(health)
-        .add_service(handlers)
-        .add_service(holds)
-        .add_service(families)
-        .add_service(retries)
-        .add_service(instances)
-        .add_service(entities)
-        .add_service(control)
-        .add_service(repairs)
-        .add_service(jobs)
-        .add_service(schedules)
-        .add_service(time)
-        .add_service(scaler);
+        .add_service(RestServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX))
+        .add_service(
+            TaskHubFileServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX),
+        )
+        .add_service(RepairServiceServer::new(own.clone()).max_decoding_message_size(usize::MAX))
+        .add_service(HandlerServiceServer::new(own).max_decoding_message_size(usize::MAX))
+        .add_service(
+            ExternalScalerServer::new(ScalerService(api.clone()))
+                .max_decoding_message_size(usize::MAX),
+        );
     let items = encoded_streams::route(api.clone(), |api, it| Box::pin(work_items::open(api, it)));
     let history = encoded_streams::route(api, |api, it| Box::pin(stream_history(api, it)));
     let router = routes

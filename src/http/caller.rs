@@ -16,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use super::{Backend, HttpState, cookies};
+use crate::admission::throttle::RequestReservation;
 use crate::api::Call;
 use crate::api::changes::{Actor, Done, Operation};
 use crate::api::model::{Cluster, HubView, TaskHub};
@@ -36,6 +37,8 @@ pub(super) struct Caller {
     /// The reservations of the throttle. They are released at the end of the request.
     reservations: Mutex<Vec<Box<dyn Any + Send>>>,
     body_memory: Mutex<Vec<OwnedSemaphorePermit>>,
+    /// Set if the request has come through the gRPC port, which has read its body.
+    forwarded: Option<RequestReservation>,
 }
 
 impl Caller {
@@ -68,7 +71,13 @@ impl Caller {
             connection,
             reservations: Mutex::default(),
             body_memory: Mutex::default(),
+            forwarded: request.extensions.get().cloned(),
         })
+    }
+
+    /// Whether the request has come through the gRPC port.
+    pub(super) fn is_forwarded(&self) -> bool {
+        self.forwarded.is_some()
     }
 
     /// Whether the caller may make a call. Pages use this function to hide actions.
@@ -93,10 +102,16 @@ impl Caller {
         Ok(())
     }
 
+    /// Checks the role for a read, and counts it.
+    pub(super) fn begin_read(&self, call: Call, hub: &str) -> Result<(), Status> {
+        // The role viewer applies only at the HTTP port.
+        self.authorize(if self.is_forwarded() { Call::GetInstance } else { call }, hub)?;
+        self.count_call(hub)
+    }
+
     /// Opens a task hub for a read.
     pub(super) async fn open(&self, call: Call, hub: &str) -> Result<HubView, Status> {
-        self.authorize(call, hub)?;
-        self.count_call(hub)?;
+        self.begin_read(call, hub)?;
         self.view(hub).await
     }
 
@@ -134,6 +149,7 @@ impl Caller {
     ) -> Result<T, Status> {
         // The body has been handled, so other requests can use its share of the memory during the wait.
         self.body_memory.lock().clear();
+        self.forwarded.iter().for_each(RequestReservation::release_message);
         let call = if self.identity.may_read(hub) { Call::GetInstance } else { Call::ViewTaskHub };
         let revoked = self.port.authorizer.wait_until_revoked(
             rule_named(call.name()),
@@ -147,14 +163,14 @@ impl Caller {
         }
     }
 
-    /// Returns the task hubs that the caller may view.
+    /// Returns the task hubs that the caller may view. At the gRPC port, any role is enough.
     pub(super) fn hubs(&self) -> Vec<TaskHub> {
-        self.backend
-            .api
-            .known_hubs()
-            .into_iter()
-            .filter(|hub| self.may(Call::ViewTaskHub, &hub.name))
-            .collect()
+        let mut hubs = self.backend.api.known_hubs();
+        hubs.retain(|hub| match self.is_forwarded() {
+            true => self.identity.has_role_in(&hub.name),
+            false => self.may(Call::ViewTaskHub, &hub.name),
+        });
+        hubs
     }
 
     pub(super) async fn cluster(&self) -> Result<Cluster, Status> {
@@ -172,6 +188,10 @@ impl Caller {
 
     /// Reads the body of the request when the node has memory for it.
     pub(super) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
+        if self.is_forwarded() {
+            let bytes = axum::body::to_bytes(body, usize::MAX).await;
+            return bytes.map_err(|error| Status::internal(error.to_string()));
+        }
         let (bytes, reservations) =
             self.port.throttle.read_http_body(&self.connection, body).await?;
         self.body_memory.lock().extend(reservations);

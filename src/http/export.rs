@@ -21,12 +21,12 @@ pub(super) async fn respond(hub: HubView, query: &str, format: &str) -> Result<R
     let format = format.map_err(|remedy| Status::invalid_argument(format!("format: {remedy}")))?;
     let (is_csv, disposition) =
         (format == "csv", format!("attachment; filename={}.{format}", hub.name));
-    let first = hub.search(query, "", PAGE_ROWS, None).await?;
+    let first = hub.search(query, "", PAGE_ROWS, Default::default()).await?;
     let later = stream::try_unfold(
         (hub, query.to_owned(), first.next.clone()),
         |(hub, query, next)| async move {
             let Some(token) = next else { return Ok(None) };
-            let page = hub.search(&query, &token, PAGE_ROWS, None).await?;
+            let page = hub.search(&query, &token, PAGE_ROWS, Default::default()).await?;
             let next = page.next.clone();
             Ok::<_, Status>(Some((page, (hub, query, next))))
         },

@@ -56,6 +56,8 @@ use crate::telemetry::health::{Health, Phase};
 use crate::telemetry::metrics::Metrics;
 use crate::tls::{Connection, ConnectionInfo, IncomingConnections};
 
+pub(crate) use rest::RestForwarder;
+
 /// Time limit for the headers of a connection's first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for each later request. Google's load balancer reuses a connection for 600 s, and answers with 502 if the node
@@ -94,7 +96,7 @@ pub(crate) struct HttpState {
     pub(crate) settings: HttpSettings,
     pub(crate) is_demo: bool,
     pub(crate) health: Health,
-    pub(crate) metrics: Metrics,
+
     pub(crate) authorizer: Authorizer,
     pub(crate) oidc: Option<OidcClient>,
     pub(crate) throttle: Throttle,
@@ -109,12 +111,12 @@ pub(crate) struct Backend {
 }
 
 /// Creates the router for all paths of this port.
-pub(crate) fn router(state: Arc<HttpState>) -> Router {
+pub(crate) fn router(state: Arc<HttpState>, metrics: Metrics) -> Router {
     let probes = Router::new()
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
         .route("/health", get(health))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(async move || render(&metrics)))
         .route_layer(middleware::from_fn_with_state(state.authorizer.clone(), authorize))
         .with_state(state.clone());
     if !state.settings.dashboard {
@@ -266,8 +268,8 @@ async fn health(State(node): State<Arc<HttpState>>) -> Response {
         .into_response()
 }
 
-async fn metrics(State(node): State<Arc<HttpState>>) -> Response {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], node.metrics.render())
+fn render(metrics: &Metrics) -> Response {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics.render())
         .into_response()
 }
 
@@ -309,7 +311,6 @@ mod tests {
         let metrics = Metrics::detached().unwrap();
         let node = HttpState {
             health: health.clone(),
-            metrics: metrics.clone(),
             settings: HttpSettings::default(),
             is_demo: false,
             oidc: None,
@@ -328,7 +329,7 @@ mod tests {
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = tokio::spawn(serve(
             crate::tls::accept(listener, None, Default::default(), crate::tls::HTTP1),
-            router(Arc::new(node)),
+            router(Arc::new(node), metrics.clone()),
             metrics,
             async { stopped.await.unwrap_or(()) },
         ));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use durahub_cluster::Options;
 use durahub_cluster::backup::SnapshotBody;
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
@@ -10,23 +11,30 @@ use tonic::service::Routes;
 
 use super::running::drain;
 use super::scheduler::{Scheduler, SchedulerInputs};
-use super::settings::configure_pressure;
+use super::settings::{configure_pressure, throttle_settings};
 use super::{TaskHubs, node_settings};
 use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
+use crate::admission::throttle::Throttle;
 use crate::api::PortState;
+use crate::api::model::ClusterView;
+use crate::auth::Authorizer;
 use crate::backup::repartition;
 use crate::clock::Clock;
 use crate::config::Config;
-use crate::gateway;
+use crate::gateway::{self, ChangePolicy};
+use crate::http::{Backend, HttpState, RestForwarder};
 use crate::leader::EffectRouter;
 use crate::partition::state_machine::{EngineStateMachine, Node};
+use crate::telemetry::health::Health;
 use crate::telemetry::spans::SpanRecorder;
+use crate::tls::ConnectionInfo;
 
 /// A running node without ports, authorization and request limits.
 pub struct InProcessNode {
     /// The Raft groups of the node.
     pub cluster: Node,
     config: Config,
+    clock: Clock,
     scheduler: Scheduler,
     pressure: Pressure,
     port: watch::Sender<PortState>,
@@ -47,7 +55,7 @@ impl InProcessNode {
         let cluster = Node::start(settings, Arc::new(EngineStateMachine::new(listener))).await?;
         let port = watch::Sender::new(PortState::Open);
         let inputs = SchedulerInputs {
-            clock,
+            clock: clock.clone(),
             effect_router,
             pressure: pressure.clone(),
             spans: SpanRecorder::off(),
@@ -55,7 +63,7 @@ impl InProcessNode {
             purge_listener: Arc::new(|_| ()),
         };
         let scheduler = Scheduler::start(&config, &cluster, inputs);
-        Ok(InProcessNode { cluster, config, scheduler, pressure, port })
+        Ok(InProcessNode { cluster, config, clock, scheduler, pressure, port })
     }
 
     /// Creates the data directory of a node from snapshots, with the configured number of partitions.
@@ -76,7 +84,25 @@ impl InProcessNode {
     /// Creates the configured task hubs, and returns the services of the gRPC port. Waits for a quorum.
     pub async fn services(&self) -> anyhow::Result<Routes> {
         TaskHubs::of(&self.config)?.set_up(&self.scheduler.api).await?;
-        Ok(gateway::routes(self.scheduler.api.clone()))
+        let api = self.scheduler.api.clone();
+        let cluster =
+            ClusterView::new(api.clone(), self.cluster.admin(), ChangePolicy::LoopbackOnly);
+        let state = HttpState {
+            settings: Default::default(),
+            is_demo: false,
+            health: Health::new(&[]),
+            authorizer: Authorizer::start(
+                Default::default(),
+                Default::default(),
+                self.clock.clone(),
+            )
+            .await?,
+            oidc: None,
+            throttle: Throttle::new(throttle_settings(&self.config), self.clock.clone()),
+            backend: Arc::new(Backend { api: api.clone(), cluster }).into(),
+        };
+        let routes = gateway::routes(api, RestForwarder::new(Arc::new(state))).into_axum_router();
+        Ok(routes.layer(Extension(ConnectionInfo::new(self.config.grpc_addr, None))).into())
     }
 
     /// Reports a measurement of the disk.

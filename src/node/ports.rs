@@ -76,7 +76,6 @@ impl BoundPorts {
             settings: http_settings(config, addresses.grpc),
             is_demo: matches!(purpose, Purpose::Demo(_)),
             health: health.clone(),
-            metrics: metrics.clone(),
             authorizer: security.authorizer.clone(),
             oidc: oidc_settings(config).map(OidcClient::new),
             throttle: throttle.clone(),
@@ -86,7 +85,7 @@ impl BoundPorts {
             tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
         let (stop_http, stopped) = oneshot::channel::<()>();
         let stopped = async { stopped.await.unwrap_or(()) };
-        let router = http::router(http_state.clone());
+        let router = http::router(http_state.clone(), metrics.clone());
         let http_server = tokio::spawn(http::serve(http, router, metrics, stopped));
 
         let rejected = RejectedClients::default();

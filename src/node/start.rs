@@ -141,7 +141,7 @@ pub(super) async fn start(
     backups.start(&mut tasks, config, &node, clock);
     let cluster = ClusterView::new(api.clone(), node.admin(), changes);
     ports.http_state.backend.get_or_init(|| Arc::new(http::Backend { api: api.clone(), cluster }));
-    ports.services.start(api);
+    ports.services.start(api, http::RestForwarder::new(ports.http_state.clone()));
     ports.health.pass(TASK_HUBS);
 
     let addresses = ports.addresses;

@@ -3,13 +3,35 @@
 use std::io;
 use std::net::SocketAddr;
 
+use durahub_proto::own::RestRequest;
+use durahub_proto::own::rest_service_client::RestServiceClient;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tonic::body::Body;
+use tonic::client::GrpcService;
+use tonic::{IntoRequest, Status};
 
 use crate::wait::{CALL_LIMIT, within_time};
 
-/// A request. Each one uses a connection of its own.
+/// `route` is a method and a path, such as `GET /entities`. The path of the task hub is added unless it begins with `/api`.
+pub fn message(route: &str, body: Value) -> RestRequest {
+    let (method, path) = route.split_once(' ').expect("a route has a method");
+    let hub = if path.starts_with("/api") { "" } else { "/api/v1/hubs/default" };
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    RestRequest { method: method.into(), path: format!("{hub}{path}"), body, ..Default::default() }
+}
+
+/// Sends a request through the gRPC port, as the command line does. Returns null if the answer has no body.
+pub async fn forward<C>(channel: C, request: impl IntoRequest<RestRequest>) -> Result<Value, Status>
+where
+    C: GrpcService<Body, ResponseBody = Body>,
+{
+    let body = RestServiceClient::new(channel).call(request).await?.into_inner().body;
+    Ok(if body.is_empty() { Value::Null } else { serde_json::from_str(&body).expect("JSON") })
+}
+
+/// A request for the HTTP port. Each one uses a connection of its own.
 #[derive(Clone, Debug)]
 pub struct Request {
     head: String,
@@ -36,13 +58,11 @@ pub struct Answer {
 pub struct Sent(TcpStream);
 
 impl Request {
-    /// `route` is a method and a path, such as `GET /entities`. The path of the task hub is added unless it begins with `/api`.
+    /// [`message`] describes `route`.
     pub fn new(route: &str, body: Value) -> Request {
-        let (method, path) = route.split_once(' ').expect("a route has a method");
-        let hub = if path.starts_with("/api") { "" } else { "/api/v1/hubs/default" };
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let RestRequest { method, path, body, .. } = message(route, body);
         Request {
-            head: format!("{method} {hub}{path} HTTP/1.0\r\nContent-Length: {}\r\n", body.len()),
+            head: format!("{method} {path} HTTP/1.0\r\nContent-Length: {}\r\n", body.len()),
             body,
         }
     }

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::wire;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::operation_action::OperationActionType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
-use durahub_proto::{own, wire};
 use harness::actions::{action, complete, continue_as_new, schedule_task, start_child};
 use harness::client::expect_ok;
+use harness::rest::Request;
 use harness::worker::Entity;
 use harness::{Client, TestServer, Worker, WorkerOptions};
 use prost::Message as _;
+use serde_json::json;
 use tonic::Code;
 
 async fn connect(client: &Client, extensions: wire::GetWorkItemsRequest) -> Worker {
@@ -186,21 +187,16 @@ async fn listed_activity_gets_its_lease_and_its_permit_back_after_they_have_expi
 }
 
 /// Limits the name `A`. A permit without a lease ends after three seconds.
-async fn allow_one_at_a_time(server: &TestServer, kind: own::WorkKind) {
-    let limit = own::Limit {
-        kind: kind.into(),
-        name: "A".into(),
-        concurrent: Some(1),
-        grace_milliseconds: Some(3000),
-        ..Default::default()
-    };
-    TaskHubServiceClient::new(server.client().channel()).set_limit(limit).await.unwrap();
+async fn allow_one_at_a_time(server: &TestServer, kind: &str) {
+    let limit = json!({ "concurrent": 1, "graceMilliseconds": 3000 });
+    let request = Request::new(&format!("PUT /limits/{kind}/A"), limit);
+    assert_eq!(request.send(server.addresses.http).await.status, 204);
 }
 
 async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer, &mut Worker)) {
     let mut server =
         TestServer::start_with_args(&["--redelivery-grace=1s", "--live-worker-grace=0s"]).await;
-    allow_one_at_a_time(&server, own::WorkKind::Activity).await;
+    allow_one_at_a_time(&server, "activity").await;
     let (client, mut first) = server.client_and_worker().await;
     client.start("o1", "O", "").await;
     let turn = first.next_turn().await;
@@ -222,7 +218,7 @@ async fn expect_lease_and_permit_after(outage: impl AsyncFnOnce(&mut TestServer,
 #[cfg_attr(not(feature = "slow-tests"), ignore = "depends on speed")]
 async fn listed_batch_gets_its_permit_back_after_a_restart() {
     let mut server = TestServer::start().await;
-    allow_one_at_a_time(&server, own::WorkKind::Entity).await;
+    allow_one_at_a_time(&server, "entity").await;
     let (client, mut first) = server.client_and_worker().await;
     for id in ["@a@1", "@a@2"] {
         let (instance_id, name) = (id.into(), "Add".into());

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use futures::future::join_all;
 use harness::actions::{complete, continue_as_new, fail, failure, schedule_task, start_child};
 use harness::history_checker::calls::{Client, within};
 use harness::history_checker::checker::is_terminal;
+use harness::rest::{forward, message};
 use prost::Message as _;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::{Code, Request, Status};
@@ -40,6 +40,12 @@ pub(crate) fn call<T: Clone>(message: &T) -> Request<T> {
     in_hub(within(2, message.clone()))
 }
 
+/// Sends a request of the REST API for this task hub.
+pub(crate) async fn rest(load: &Load, route: &str, body: &Value) -> Result<Value, Status> {
+    let route = route.replace(" /", &format!(" /api/v1/hubs/{HUB}/"));
+    forward(load.any_channel(), call(&message(&route, body.clone()))).await
+}
+
 /// Repeats a call until it succeeds. With an async closure, the compiler could not prove that the future is `Send`.
 pub(crate) async fn repeat<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> T {
     loop {
@@ -52,19 +58,13 @@ pub(crate) async fn repeat<T, F: Future<Output = Result<T, Status>>>(call: impl 
 
 /// Returns when all orders have ended, and the subscription in their task hub.
 pub(crate) async fn run(load: Arc<Load>) {
-    let rules = [
-        ("on-cancel:*", "Undo"),
-        ("on-failure:*", "Undo"),
-        ("undoes:on-cancel:*", "yes"),
-        ("undoes:on-failure:*", "yes"),
-    ];
-    let settings = own::SetSettingsRequest {
-        values: rules.map(|(name, value)| (name.into(), value.into())).into(),
-    };
-    repeat(|| async {
-        TaskHubServiceClient::new(load.any_channel()).set_settings(call(&settings)).await
-    })
-    .await;
+    let rules = json!({
+        "on-cancel:*": "Undo",
+        "on-failure:*": "Undo",
+        "undoes:on-cancel:*": "yes",
+        "undoes:on-failure:*": "yes",
+    });
+    repeat(|| rest(&load, "PATCH /settings", &rules)).await;
     let mut worker = JoinSet::new();
     worker.spawn(run_worker(Arc::clone(&load)));
     let orders = join_all((0..ORDERS).map(|number| run_order(&load, number)));
@@ -93,15 +93,9 @@ async fn run_order(load: &Load, number: usize) {
         let _ = Client::new(load.any_channel()).terminate_instance(call(&terminate)).await;
     }
     // After a failure or a termination, the cancel only shortens the wait for a lost activity.
-    let cancel = own::CancelInstanceRequest {
-        instance_id: id.clone(),
-        reason: None,
-        grace_milliseconds: Some(1000),
-    };
+    let cancel = format!("POST /orchestrations/{id}/cancel");
     while has_ended(load, &id).await != Some(true) {
-        let _ = InstanceControlServiceClient::new(load.any_channel())
-            .cancel_instance(call(&cancel))
-            .await;
+        let _ = rest(load, &cancel, &json!({ "graceMilliseconds": 1000 })).await;
         sleep(Duration::from_millis(300)).await;
     }
     let query = wire::InstanceQuery {

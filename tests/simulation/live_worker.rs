@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::JoinSet;
@@ -26,6 +25,8 @@ use crate::faults::Fault;
 use crate::load::Load;
 use crate::world::{Millis, between, now, one_in, random, violation};
 use harness::history_checker::calls::{Client, within};
+use harness::rest::{forward, message};
+use serde_json::json;
 
 /// The task hub of this worker, and of the schedule.
 pub(crate) const HUB: &str = "own";
@@ -90,14 +91,10 @@ async fn start(client: &mut Client, id: &str) -> Result<(), Status> {
 }
 
 async fn run_client(load: &Arc<Load>) -> Result<(), Status> {
-    let (mut client, kind) = (Client::new(load.any_channel()), own::WorkKind::Activity.into());
-    let limit = own::Limit {
-        kind,
-        name: "loses".into(),
-        lease_milliseconds: Some(LEASE),
-        ..Default::default()
-    };
-    TaskHubServiceClient::new(load.any_channel()).set_limit(in_own_hub(limit)).await?;
+    let mut client = Client::new(load.any_channel());
+    let route = format!("PUT /api/v1/hubs/{HUB}/limits/activity/loses");
+    let limit = message(&route, json!({ "leaseMilliseconds": LEASE }));
+    forward(load.any_channel(), in_own_hub(limit)).await?;
     start(&mut client, FIRST).await?;
     let request = wire::GetInstanceRequest { instance_id: FIRST.into(), ..Default::default() };
     client.wait_for_instance_completion(in_own_hub(request)).await?;

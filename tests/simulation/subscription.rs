@@ -6,19 +6,18 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use harness::actions::{complete, continue_as_new, fail, failure};
 use harness::history_checker::calls::Client;
 use harness::history_checker::checker::is_terminal;
 use prost::Message as _;
+use serde_json::json;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 use wire::OrchestrationStatus;
 use wire::history_event::EventType;
 
-use crate::cancels::{call, repeat};
+use crate::cancels::{call, repeat, rest};
 use crate::load::Load;
 use crate::world::{between, violation};
 
@@ -32,13 +31,8 @@ static HAS_BUG: AtomicBool = AtomicBool::new(false);
 /// `deploy` starts a further worker.
 pub(crate) async fn run(load: &Load, deploy: impl FnOnce()) {
     let client = || Client::new(load.any_channel());
-    let values = [("hold-on", "bugs".to_owned()), ("keep-generations", KEPT.to_string())];
-    let settings =
-        own::SetSettingsRequest { values: values.map(|(name, value)| (name.into(), value)).into() };
-    repeat(|| async {
-        TaskHubServiceClient::new(load.any_channel()).set_settings(call(&settings)).await
-    })
-    .await;
+    let settings = json!({ "hold-on": "bugs", "keep-generations": KEPT.to_string() });
+    repeat(|| rest(load, "PATCH /settings", &settings)).await;
     let start = wire::CreateInstanceRequest {
         instance_id: ID.into(),
         name: "Subscription".into(),
@@ -91,10 +85,7 @@ fn check_generations(generations: Vec<(String, String)>) {
 
 /// Returns the input and the output of each stored generation.
 async fn read_generations(load: &Load) -> Result<Vec<(String, String)>, Status> {
-    let request = own::ListExecutionsRequest { instance_id: ID.into() };
-    let list =
-        InstanceServiceClient::new(load.any_channel()).list_executions(call(&request)).await?;
-    let list: serde_json::Value = serde_json::from_str(&list.into_inner().json).unwrap();
+    let list = rest(load, &format!("GET /orchestrations/{ID}/executions"), &json!(null)).await?;
     let mut generations = Vec::new();
     for execution in list["items"].as_array().unwrap() {
         let request = wire::StreamInstanceHistoryRequest {

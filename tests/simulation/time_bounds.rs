@@ -8,9 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use durahub_cluster::GroupId;
-use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -25,6 +23,8 @@ use crate::{clients, faults};
 use harness::actions::{complete, schedule_task};
 use harness::history::History;
 use harness::history_checker::calls::{Client, within};
+use harness::rest::{forward, message};
+use serde_json::json;
 
 /// The time for some packets and syncs. It is also the precision of a delayed signal (R7.3).
 const PROMPT: Millis = 100;
@@ -200,26 +200,15 @@ impl Callers {
 
     /// All clocks jump ahead by hours or years. Each partition, a rate and a schedule store this time.
     async fn plans_keep_their_times_after_the_clocks_were_ahead(&mut self, process: &Arc<Process>) {
-        let mut schedules = ScheduleServiceClient::new(clients::connect(process, 1));
-        let rate = own::Limit {
-            kind: own::WorkKind::Orchestrator.into(),
-            name: "A".into(),
-            per_second: Some(1000.0),
-            ..Default::default()
+        let send = async |route, body| {
+            forward(clients::connect(process, 1), within(60, message(route, body))).await.unwrap()
         };
-        let mut hubs = TaskHubServiceClient::new(clients::connect(process, 1));
-        hubs.set_limit(within(60, rate.clone())).await.unwrap();
+        send("PUT /limits/orchestration/A", json!({ "perSecond": 1000 })).await;
         let first_run = (now() / 1000 + 12) * 1000;
-        let spec = own::ScheduleSpec {
-            every_seconds: vec![1],
-            first: Some(EPOCH + first_run as i64 * 1_000_000),
-            last: Some(EPOCH + (first_run + 1000) as i64 * 1_000_000),
-            orchestration: "B".into(),
-            ..Default::default()
-        };
-        let request =
-            own::PutScheduleRequest { name: "s".into(), spec: Some(spec), ..Default::default() };
-        schedules.put_schedule(within(60, request)).await.unwrap();
+        let time = |at| prost_types::Timestamp::from(wall_time(at)).to_string();
+        let (first, last) = (time(first_run), time(first_run + 1000));
+        let settings = json!({ "everySeconds": [1], "firstAt": first, "lastAt": last, "overlap": "skip", "orchestration": "B" });
+        send("PUT /server-schedules/s", settings).await;
 
         let error = 3_600_000_000_000 << between(1..16);
         for step in [error, -error] {
@@ -232,7 +221,7 @@ impl Callers {
                 self.complete_next_turn().await;
             }
         }
-        hubs.set_limit(within(60, own::Limit { per_second: None, ..rate })).await.unwrap();
+        send("DELETE /limits/orchestration/A", json!(null)).await;
         for planned in [first_run, first_run + 1000] {
             self.complete_next_turn().await;
             expect_time("a run of the schedule ends", planned, 0..=2 * PROMPT);

@@ -65,7 +65,7 @@ impl GetSchedules {
             None => drop(SCHEDULES.get(view, &at).map(|record| add(at, record))),
             Some(_) => SCHEDULES.with(self.hub).after(Some(at)).visit(view, add),
         }
-        own::ListSchedulesResponse { schedules, next_after: String::new() }
+        own::ListSchedulesResponse { schedules }
     }
 }
 

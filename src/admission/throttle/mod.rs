@@ -43,9 +43,8 @@ use tonic::metadata::MetadataValue;
 
 pub use request_memory::{HEADER_BYTES, windows};
 pub use reservation::{RequestReservation, ResponseReservation};
-// The names of released versions.
 
-use crate::auth::{CallRule, Requirement, call_authorization};
+use crate::auth::{CallRule, Identity, REST_CALL, Requirement, call_authorization};
 use crate::clock::Clock;
 use crate::tls::ConnectionInfo;
 use call_bucket::{CallBucket, CallGuard};
@@ -258,7 +257,15 @@ impl Throttle {
             return Err(Status::unimplemented("no such call"));
         }
         let mut body = self.request_body(body);
-        let size = SizeClass::of(needs, head.uri.path());
+        // The message of a REST request is unread, so the role of its caller decides whether it may be as large as a change.
+        let is_rest = head.uri.path() == REST_CALL;
+        let may_change = |it: &Arc<Identity>| {
+            Requirement::Contribute.is_met_by(&it.grants, call_authorization::hub(&head.headers))
+        };
+        let size = match is_rest && head.extensions.get().is_some_and(may_change) {
+            true => SizeClass::Any,
+            false => SizeClass::of(needs, head.uri.path()),
+        };
         let permits = self
             .reserve_memory(needs, size, &connection, header_bytes(&head.headers), &mut body)
             .await?;
@@ -266,10 +273,11 @@ impl Throttle {
         // Therefore they also keep the permits of the message. Handlers that only read data keep a small part of the
         // message, and may wait for a long time. Therefore their permits are released as soon as they have read the
         // message.
-        let handler_keeps_message = matches!(
-            needs,
-            Some(Requirement::Work | Requirement::Contribute | Requirement::Administer)
-        );
+        let handler_keeps_message = is_rest
+            || matches!(
+                needs,
+                Some(Requirement::Work | Requirement::Contribute | Requirement::Administer)
+            );
         let permit = RequestReservation::new(
             handler_keeps_message.then(|| Arc::clone(&permits)),
             Arc::clone(&connection.unread),

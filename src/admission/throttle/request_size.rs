@@ -3,20 +3,15 @@
 use tonic::Status;
 
 use super::MAX_UNRESERVED;
-use crate::auth::Requirement;
+use crate::auth::{REST_CALL, Requirement};
 
 /// A read has ids, a filter and a page token. Each partition gets a copy of them, and a decoded list can take 12 times its bytes.
 const READ_BYTES: usize = 256 << 10;
 /// The largest hub file has 4 MiB.
 const PREVIEW_BYTES: usize = 5 << 20;
 /// These reads show what a change would do, so they carry its file or its payloads.
-const PREVIEW_METHODS: [&str; 5] = [
-    "/durahub.v1.TaskHubFileService/DiffFile",
-    "/durahub.v1.InstanceService/PreviewRepair",
-    "/durahub.v1.InstanceControlService/PreviewStep",
-    "/durahub.v1.RepairService/PlanRepair",
-    "/durahub.v1.JobService/PreviewJob",
-];
+const PREVIEW_METHODS: [&str; 3] =
+    ["/durahub.v1.TaskHubFileService/DiffFile", "/durahub.v1.RepairService/PlanRepair", REST_CALL];
 
 /// The size of the requests of a call.
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@
 //! The command line checks the values that are named `JSON` or `DURATION` (`cli/values.rs`).
 
 use clap::Args;
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{Text, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
@@ -137,11 +137,6 @@ pub(crate) struct RewindOptions {
 }
 
 impl RewindOptions {
-    pub(crate) fn repair_options(&self) -> RepairOptions {
-        let RewindOptions { repeat_failed, shift_timers, undo_anyway, .. } = *self;
-        RepairOptions { repeat_failed, shift_timers, undo_anyway, ..Default::default() }
-    }
-
     pub(crate) fn into_wire(self, instance_id: String) -> wire::RewindInstanceRequest {
         let RewindOptions { reason, repeat_failed, shift_timers, undo_anyway } = self;
         wire::RewindInstanceRequest {
@@ -208,17 +203,6 @@ pub(crate) struct CancelOptions {
     #[arg(long = "grace", value_name = "DURATION")]
     #[schema(maximum = 604_800_000)]
     pub(crate) grace_milliseconds: Option<u64>,
-}
-
-impl CancelOptions {
-    pub(crate) fn into_wire(self, instance_id: String) -> own::CancelInstanceRequest {
-        let CancelOptions { reason, grace_milliseconds } = self;
-        own::CancelInstanceRequest { instance_id, reason, grace_milliseconds }
-    }
-
-    pub(crate) fn from_wire(request: own::CancelInstanceRequest) -> CancelOptions {
-        CancelOptions { reason: request.reason, grace_milliseconds: request.grace_milliseconds }
-    }
 }
 
 /// Options of a termination.
@@ -343,18 +327,5 @@ impl ResetOptions {
             undo_anyway,
             to_end,
         }
-    }
-
-    pub(crate) fn into_wire(self, instance_id: String) -> own::ResetInstanceRequest {
-        let options = Some(self.repair_options());
-        let ResetOptions { to, reason, revision, .. } = self;
-        own::ResetInstanceRequest { instance_id, to, reason, revision, options }
-    }
-
-    pub(crate) fn from_wire(request: own::ResetInstanceRequest) -> ResetOptions {
-        let own::ResetInstanceRequest { to, reason, revision, options, .. } = request;
-        let RepairOptions { shift_timers, drop_events, undo_anyway, to_end, .. } =
-            options.unwrap_or_default();
-        ResetOptions { to, to_end, reason, revision, shift_timers, drop_events, undo_anyway }
     }
 }

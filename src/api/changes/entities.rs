@@ -1,6 +1,6 @@
 //! Operations on entities.
 
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -10,7 +10,7 @@ use super::{Actor, Done, Operation, input_warnings};
 use crate::api::Call;
 use crate::api::actions::PurgeOptions;
 use crate::api::instances::keyed_requests::IdempotencyKey;
-use crate::api::model::{SCHEDULE_PREFIX, ScheduleChange, Time};
+use crate::api::model::{DeletedEntity, SCHEDULE_PREFIX, ScheduleChange, Time};
 use crate::input::payload;
 
 /// A call of an entity.
@@ -155,7 +155,7 @@ pub(crate) struct DeleteEntity {
 }
 
 impl Operation for DeleteEntity {
-    type Output = own::DeleteEntityResponse;
+    type Output = DeletedEntity;
 
     fn call(&self) -> (Call, String) {
         (Call::DeleteEntity, format!("{}{}", self.id, if self.waiting { ", waiting" } else { "" }))

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use durahub_proto::own;
 use futures::FutureExt as _;
 use tonic::Status;
 
 use super::{Actor, Done, Operation};
 use crate::api::Call;
-use crate::api::model::{ClusterChange, LimitChange, LimitTarget};
+use crate::api::hubs::hub_file::{NewSchedules, Report, RuleChange};
+use crate::api::model::{AdvanceTime, AdvancedTime, ClusterChange, LimitChange, LimitTarget};
 use crate::policy::handlers::HandlerChange;
 
 #[derive(Clone, Debug)]
@@ -55,8 +57,7 @@ impl Operation for ChangeSettings {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
-        let hub = actor.api.set_settings(actor.hub, &self.values).await?;
-        Ok(Done::with_warnings(hub.warnings))
+        actor.api.set_settings(actor.hub, &self.values).await.map(Done::with_warnings)
     }
 }
 
@@ -68,8 +69,7 @@ impl Operation for HandlerChange {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
-        let hub = actor.api.set_settings(actor.hub, &self.into_settings()).await?;
-        Ok(Done::with_warnings(hub.warnings))
+        actor.api.set_settings(actor.hub, &self.into_settings()).await.map(Done::with_warnings)
     }
 }
 
@@ -94,6 +94,44 @@ impl Operation for ChangeLimit {
             .boxed()
             .await
             .map(Done::with_warnings)
+    }
+}
+
+pub(crate) struct ApplyFile(pub(crate) own::TaskHubFile);
+
+impl Operation for ApplyFile {
+    type Output = Report;
+
+    fn call(&self) -> (Call, String) {
+        (Call::ApplyFile, String::new())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<Report>, Status> {
+        actor.api.apply_file(actor.hub, &self.0, NewSchedules::Active).boxed().await.map(Done::new)
+    }
+}
+
+impl Operation for RuleChange {
+    type Output = Report;
+
+    fn call(&self) -> (Call, String) {
+        (Call::ChangeRule, format!("{:.200}", self.target.name()))
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<Report>, Status> {
+        actor.api.change_rule(actor.hub, &self).boxed().await.map(Done::new)
+    }
+}
+
+impl Operation for AdvanceTime {
+    type Output = AdvancedTime;
+
+    fn call(&self) -> (Call, String) {
+        (Call::AdvanceTime, String::new())
+    }
+
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<AdvancedTime>, Status> {
+        actor.api.advance_time(self).await.map(Done::new)
     }
 }
 

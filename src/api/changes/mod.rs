@@ -1,4 +1,4 @@
-//! The changes that the dashboard, the REST API and Durahub's own gRPC services share.
+//! The changes that the dashboard and the REST API share.
 //!
 //! A port checks the role for [`Operation::call`], writes the audit line, and calls [`Operation::execute`].
 

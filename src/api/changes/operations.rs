@@ -1,7 +1,6 @@
 //! Operations on orchestrations, steps, schedules and jobs.
 
-use durahub_proto::own;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
@@ -14,8 +13,8 @@ use crate::api::instances::starts::{
     EventRequest, StartRequest, StartedInstance, send_event, start,
 };
 use crate::api::model::{
-    AddedRuns, CreatedJob, JobRequest, JobState, RepairPreview, SentEvent, ServerScheduleChange,
-    StepRequest,
+    AddedRuns, ChangedStep, CreatedJob, JobRequest, JobState, RepairPreview, SentEvent,
+    ServerScheduleChange, StepRequest,
 };
 use crate::input::payload;
 
@@ -49,6 +48,8 @@ impl Operation for StartInstance {
 
 /// Raises an event that has a key or a start.
 pub(crate) struct SendEvent {
+    /// Decides whether the event gets an audit line.
+    pub(crate) call: Call,
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) request: EventRequest,
@@ -59,10 +60,7 @@ impl Operation for SendEvent {
     type Output = SentEvent;
 
     fn call(&self) -> (Call, String) {
-        (
-            if self.request.start.is_some() { Call::SendEvent } else { Call::RaiseEvent },
-            self.id.clone(),
-        )
+        (self.call, self.id.clone())
     }
 
     fn warnings(&self) -> Vec<String> {
@@ -88,16 +86,14 @@ pub(crate) struct ControlStep {
     pub(crate) request: StepRequest,
 }
 
-/// The subject of the audit line for an action on a step.
-pub(crate) fn step_subject(id: &str, step: &str, action: &str) -> String {
-    format!("{id}, step {step:.200}, {action:.20}")
-}
-
 impl Operation for ControlStep {
-    type Output = own::ControlStepResponse;
+    type Output = ChangedStep;
 
     fn call(&self) -> (Call, String) {
-        (Call::ControlStep, step_subject(&self.id, &self.step, self.request.action.name()))
+        (
+            Call::ControlStep,
+            format!("{}, step {:.200}, {}", self.id, self.step, self.request.action.name()),
+        )
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<Self::Output>, Status> {
@@ -114,7 +110,7 @@ pub(crate) struct ResendActivities {
 }
 
 /// The result of a resend.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct ResentActivities {
     /// Number of the activities that were in backoff.
     pub(crate) count: u64,
@@ -160,20 +156,31 @@ pub(crate) struct WaiveHandler {
     pub(crate) id: String,
 }
 
+/// The result of a waiver.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct WaivedHandler {
+    /// Id of the handler.
+    pub(crate) instance_id: String,
+}
+
 impl Operation for WaiveHandler {
-    /// Instance id of the handler.
-    type Output = String;
+    type Output = WaivedHandler;
 
     fn call(&self) -> (Call, String) {
         (Call::WaiveHandler, self.id.clone())
     }
 
-    async fn execute(self, actor: Actor<'_>) -> Result<Done<String>, Status> {
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<WaivedHandler>, Status> {
         let Waiver { handler, was_waived, warning } =
             actor.api.waive(&actor.view().await?, &self.id).await?;
         let no_effect = was_waived
             .then(|| format!("nothing has changed: the handler {handler} is already waived"));
-        Ok(Done { output: handler, no_effect, warnings: Vec::from_iter(warning) })
+        Ok(Done {
+            output: WaivedHandler { instance_id: handler },
+            no_effect,
+            warnings: Vec::from_iter(warning),
+        })
     }
 }
 

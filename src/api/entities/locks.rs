@@ -1,59 +1,79 @@
 //! The list of locked entities, for operators. For each entity, the list names the orchestration that owns the lock and
 //! the orchestrations that wait for the lock.
 
-use durahub_proto::own;
-use tonic::{Response, Status};
+use futures::FutureExt as _;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use utoipa::ToSchema;
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::Api;
-use crate::api::pages::{PAGE, Slice, SliceQuery, own_page_size};
-use crate::engine::read::{EntityLock, ListLocks, LockParty, LocksAnswer};
-use crate::engine::state::entity_id;
-use crate::engine::{HubId, ListCursor};
+use super::view::stored_prefix;
+use crate::api::model::{HubView, Items, Time};
+use crate::api::pages::{Slice, SliceQuery};
+use crate::engine::ListCursor;
+use crate::engine::read::{self, EntityLock, ListLocks, LocksAnswer};
 
-impl Api {
-    /// Returns a page of the entities that are locked or that have waiting lock requests, ordered by id.
-    pub(crate) async fn list_entity_locks(
+/// The lock of an entity.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Lock {
+    pub(crate) entity_id: String,
+    /// Null while the entity executes operations that arrived before the first lock request.
+    pub(crate) owner: Option<LockParty>,
+    pub(crate) waiting_count: u32,
+    /// The first waiting orchestrations, in the order in which they get the lock.
+    pub(crate) waiting: Vec<LockParty>,
+    /// Number of operations that wait for the entity, including those of the owner.
+    pub(crate) waiting_operations: u32,
+}
+
+/// An orchestration that owns a lock or waits for it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LockParty {
+    pub(crate) instance_id: String,
+    /// The id that the worker has chosen.
+    pub(crate) critical_section_id: String,
+    pub(crate) since: Option<Time>,
+}
+
+impl HubView {
+    /// Returns the locks of the entities whose ids begin with `prefix`, in the order of these ids.
+    pub(crate) async fn locks(
         &self,
-        hub: HubId,
-        request: own::ListEntityLocksRequest,
-        reservation: &RequestReservation,
-    ) -> Result<Response<own::ListEntityLocksResponse>, Status> {
-        let own::ListEntityLocksRequest { after, page_size, prefix } = request;
-        let count = own_page_size(page_size, PAGE)?;
-        // The request contains a complete entity id, or its beginning. Stored ids contain the name of the entity in
-        // lower case (R5.3). Therefore a complete id is converted to the stored form. An incomplete id stays unchanged.
-        let prefix = entity_id(&prefix).unwrap_or(prefix);
-        let reserved = self.reserve_response(reservation).await?;
-        let query = ListLocks { hub, prefix, ..Default::default() };
-        let after = (!after.is_empty()).then(|| cursor(&after));
-        let mut page = self.read_page(query, after, count).await?;
-        let owners = page.entries.iter().flat_map(|it| &it.holder).map(|it| it.instance_id.clone());
-        let ended = self.ended_owners(hub, owners.collect()).await;
-        page.entries.retain_mut(|lock| {
-            lock.holder.take_if(|owner| ended.contains(&owner.instance_id));
-            lock.holder.is_some() || lock.waiting > 0
+        prefix: &str,
+        page: &str,
+        limit: usize,
+    ) -> Result<Items<Lock>, Status> {
+        let query = ListLocks { hub: self.id, prefix: stored_prefix(prefix), ..Default::default() };
+        let after = (!page.is_empty()).then(|| cursor(page));
+        let page = self.api.read_page(query, after, limit).boxed().await?;
+        let owners = page.entries.iter().flat_map(|it| &it.owner).map(|it| it.instance.clone());
+        let ended = self.api.ended_owners(self.id, owners.collect()).boxed().await;
+        let locks = page.entries.into_iter().map(|lock| Lock {
+            entity_id: lock.entity,
+            owner: lock.owner.filter(|it| !ended.contains(&it.instance)).map(party),
+            waiting_count: lock.waiting,
+            waiting: lock.first.into_iter().map(party).collect(),
+            waiting_operations: lock.operations,
         });
-        Ok(reserved.respond(own::ListEntityLocksResponse {
-            locks: page.entries,
-            next_after: page.next.map_or_else(String::new, |cursor| cursor.instance),
-        }))
+        let items = locks.filter(|it| it.owner.is_some() || it.waiting_count > 0).collect();
+        Ok(Items { items, next: page.next.map(|cursor| cursor.instance) })
     }
 }
 
 impl SliceQuery for ListLocks {
-    type Entry = own::EntityLock;
+    type Entry = EntityLock;
 
     fn next(&self, after: Option<ListCursor>, limit: u32) -> ListLocks {
         let after = after.map_or_else(String::new, |cursor| cursor.instance);
         ListLocks { hub: self.hub, prefix: self.prefix.clone(), after, limit }
     }
 
-    fn slice(answer: LocksAnswer) -> Slice<own::EntityLock> {
+    fn slice(answer: LocksAnswer) -> Slice<EntityLock> {
         // A partition does not report whether it has more locks. So only an empty slice marks the end.
         let reached = answer.locks.last().map(|lock| cursor(&lock.entity));
         let rows = answer.locks.len() as u64;
-        let entry = |lock: EntityLock| (cursor(&lock.entity), lock_response(lock));
+        let entry = |lock: EntityLock| (cursor(&lock.entity), lock);
         Slice { entries: answer.locks.into_iter().map(entry).collect(), reached, rows }
     }
 }
@@ -63,20 +83,7 @@ fn cursor(entity: &str) -> ListCursor {
     ListCursor { time: 0, instance: entity.to_owned() }
 }
 
-fn lock_response(lock: EntityLock) -> own::EntityLock {
-    own::EntityLock {
-        entity_id: lock.entity,
-        holder: lock.owner.map(party_response),
-        waiting: lock.waiting,
-        first_waiting: lock.first.into_iter().map(party_response).collect(),
-        operations: lock.operations,
-    }
-}
-
-fn party_response(party: LockParty) -> own::LockParty {
-    own::LockParty {
-        instance_id: party.instance,
-        critical_section_id: party.section,
-        since: party.since,
-    }
+fn party(party: read::LockParty) -> LockParty {
+    let since = (party.since > 0).then_some(Time(party.since));
+    LockParty { instance_id: party.instance, critical_section_id: party.section, since }
 }

@@ -2,12 +2,13 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use crate::admission::throttle::RequestReservation;
 use crate::api::instances::keyed_requests::{id_from_key, with_key};
+use crate::api::model::DeletedEntity;
 use crate::api::pages::{Slice, SliceQuery, page_size, wrong_token};
 use crate::api::{Api, open_partition, status};
 use crate::engine::command::{DeleteEntity, PurgeEntities, RequestKey, SignalEntity};
@@ -56,9 +57,9 @@ impl Api {
         hub: HubId,
         instance: &str,
         ends_operations: bool,
-    ) -> Result<own::DeleteEntityResponse, Status> {
+    ) -> Result<DeletedEntity, Status> {
         let command = DeleteEntity { at: InstanceKey::new(hub, instance), ends_operations };
-        let mut response = own::DeleteEntityResponse::default();
+        let mut response = DeletedEntity::default();
         loop {
             match self.submit(hub, instance, Command::DeleteEntity(command.clone())).await? {
                 Ok(Reply::EntityDeleted { had_state, ended, has_more }) => {

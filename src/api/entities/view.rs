@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use durahub_proto::wire::history_event::EventType;
-use durahub_proto::{ErrorReason, Text, own, wire};
+use durahub_proto::{ErrorReason, Text, wire};
 use futures::FutureExt as _;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Count, HubView, Items, Time, excerpt};
+use crate::api::model::{Count, HubView, Items, Lock, Time, excerpt};
 use crate::api::pages::wrong_token;
 use crate::api::read_partition;
 use crate::engine::read::{EntityListFilter, ListEntities};
@@ -91,24 +91,14 @@ pub(crate) struct QueuedOperation {
     pub(crate) due_at: Option<Time>,
 }
 
-/// The lock of an entity.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+/// The result of a deletion.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Lock {
-    pub(crate) entity_id: String,
-    /// Null while the entity executes operations that arrived before the first lock request.
-    pub(crate) owner: Option<LockParty>,
-    pub(crate) waiting_count: u32,
-    /// The first waiting orchestrations, in the order in which they get the lock.
-    pub(crate) waiting: Vec<LockParty>,
-}
-
-/// An orchestration that owns a lock or waits for it.
-#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct LockParty {
-    pub(crate) instance_id: String,
-    pub(crate) since: Option<Time>,
+pub(crate) struct DeletedEntity {
+    pub(crate) had_state: bool,
+    pub(crate) ended_operations: u32,
+    /// Whether operations still wait. They can create a new state.
+    pub(crate) has_operations: bool,
 }
 
 impl From<&wire::EntityMetadata> for Entity {
@@ -244,40 +234,6 @@ impl HubView {
         Ok(total)
     }
 
-    /// Returns the locks of the entities whose ids begin with `prefix`, in the order of these ids.
-    pub(crate) async fn locks(
-        &self,
-        prefix: &str,
-        page: &str,
-        limit: usize,
-    ) -> Result<Items<Lock>, Status> {
-        let request = own::ListEntityLocksRequest {
-            after: page.to_owned(),
-            page_size: limit as i32,
-            prefix: stored_prefix(prefix),
-        };
-        let answer = self
-            .api
-            .list_entity_locks(self.id, request, &RequestReservation::default())
-            .boxed()
-            .await?
-            .into_inner();
-        let party = |it: own::LockParty| LockParty {
-            instance_id: it.instance_id,
-            since: (it.since > 0).then_some(Time(it.since)),
-        };
-        let locks = answer.locks.into_iter().map(|lock| Lock {
-            entity_id: lock.entity_id,
-            owner: lock.holder.map(party),
-            waiting_count: lock.waiting,
-            waiting: lock.first_waiting.into_iter().map(party).collect(),
-        });
-        Ok(Items {
-            items: locks.collect(),
-            next: Some(answer.next_after).filter(|next| !next.is_empty()),
-        })
-    }
-
     pub(crate) async fn entity(&self, id: &str) -> Result<EntityDetails, Status> {
         let missing = || {
             ErrorReason::EntityNotFound.error(format!(
@@ -345,7 +301,7 @@ impl HubView {
 }
 
 /// Converts `Account`, `@Acc` or `@Account@4` to the beginning of a stored id, whose name is in lower case (R5.3).
-fn stored_prefix(prefix: &str) -> String {
+pub(super) fn stored_prefix(prefix: &str) -> String {
     let prefix = format!("@{}", prefix.strip_prefix('@').unwrap_or(prefix));
     entity_id(&prefix).unwrap_or_else(|| prefix.to_lowercase())
 }

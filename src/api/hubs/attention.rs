@@ -303,8 +303,13 @@ mod tests {
     #[test]
     fn a_lock_is_a_problem_after_ten_minutes_if_others_wait() {
         for (waiting_count, minutes, expected) in [(1, 9, false), (0, 11, false), (1, 11, true)] {
-            let owner = Some(LockParty { instance_id: "a".into(), since: Some(Time(0)) });
-            let lock = Lock { entity_id: "@a@b".into(), owner, waiting_count, waiting: Vec::new() };
+            let owner = Some(LockParty {
+                instance_id: "a".into(),
+                since: Some(Time(0)),
+                ..Default::default()
+            });
+            let lock =
+                Lock { entity_id: "@a@b".into(), owner, waiting_count, ..Default::default() };
             assert_eq!(is_old(&lock, Time(minutes * MINUTE)), expected);
         }
     }

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::api::model::UncountedWork;
+use crate::api::model::{HubView, Limit, UncountedWork};
 use crate::api::{Api, propose, status};
 use crate::engine::command::SetLimit;
 use crate::engine::state::{NamePattern, WorkLimit, WorkLimits};
@@ -22,42 +22,27 @@ pub(crate) const REPORT_TIME: Duration = Duration::from_secs(3);
 const COUNTERS_AT_ONCE: usize = 1000;
 
 impl Api {
-    /// Adds, replaces or removes a limit. Returns all limits of the task hub.
+    /// Adds, replaces or removes a limit. Returns a warning about it.
     ///
     /// An operator can pause a name while a script changes its number. With `keeps_pause`, the change ends no such pause.
-    pub(crate) async fn set_limit(
+    pub(super) async fn store_limit(
         &self,
-        hub_name: &str,
+        hub: &HubView,
         mut limit: own::Limit,
         keeps_pause: bool,
-    ) -> Result<own::ListLimitsResponse, Status> {
-        // A limit that is set to 0 is paused too, so a later resume must not remove its number.
-        if limit.is_paused() && limit.resumes_with.is_none() {
-            let old = self.stored_limit(self.view(hub_name, false).await?.id, &limit).await?;
-            limit.resumes_with = old.and_then(|old| old.with_pause(true).resumes_with);
-        }
-        self.store_limit(hub_name, limit, keeps_pause).await
-    }
-
-    /// Like [`Api::set_limit`], but takes nothing from the old limit.
-    pub(crate) async fn store_limit(
-        &self,
-        hub_name: &str,
-        mut limit: own::Limit,
-        keeps_pause: bool,
-    ) -> Result<own::ListLimitsResponse, Status> {
+    ) -> Result<Option<String>, Status> {
         self.check_limit(&limit).map_err(Status::invalid_argument)?;
-        let hub = self.view(hub_name, false).await?;
         limit.resumes_with = limit.resumes_with.filter(|count| *count > 0 && limit.is_paused());
         let command = SetLimit {
-            hub_name: hub_name.to_owned(),
+            hub_name: hub.name.clone(),
             limit: limit.clone(),
             keeps_pause,
             ..Default::default()
         };
         let uncounted = hub.uncounted_work(std::slice::from_ref(&limit)).boxed().await?;
         self.propose_limits(hub.id, command).await?;
-        self.describe_limits(hub_name, Some(&limit), uncounted.first()).await
+        let all = self.describe_limits(hub, Some(&limit), uncounted.first()).await?;
+        Ok(all.into_iter().find(|it| it.stored().has_same_target(&limit)).and_then(|it| it.warning))
     }
 
     /// Stores limits that have passed their checks.
@@ -107,14 +92,6 @@ impl Api {
         Ok(all.find(|it| it.has_same_target(target)))
     }
 
-    /// Returns the limits in the order of their kinds and names.
-    pub(crate) async fn list_limits(
-        &self,
-        hub_name: &str,
-    ) -> Result<own::ListLimitsResponse, Status> {
-        self.describe_limits(hub_name, None, None).await
-    }
-
     /// Counts the permits of a limit. One with `per_tag` has a counter for each value, so they are read in parts.
     pub(crate) async fn count_running(&self, hub: HubId, limit: &WorkLimit) -> u64 {
         let (mut running, mut last) = (0, None::<String>);
@@ -136,13 +113,12 @@ impl Api {
 
     /// Lists the limits with their running and waiting items, and warns of probable mistakes, such as a limit for `chrage`.
     /// `changed` is the limit that the caller has just set, and `uncounted` is the work that was running then.
-    async fn describe_limits(
+    pub(super) async fn describe_limits(
         &self,
-        hub_name: &str,
+        view: &HubView,
         changed: Option<&own::Limit>,
         uncounted: Option<&UncountedWork>,
-    ) -> Result<own::ListLimitsResponse, Status> {
-        let view = self.view(hub_name, false).await?;
+    ) -> Result<Vec<Limit>, Status> {
         let mut stored = self.stored_limits(view.id).await?;
         stored.sort_by_key(|it| {
             (it.settings.kind_name(), it.settings.name.clone(), it.settings.per_tag.clone())
@@ -177,15 +153,10 @@ impl Api {
                 warnings.extend(view.missing_handler(&limit.settings.name, true));
             }
             warnings.extend(unused_exceptions(&limit.settings, &rules));
-            let warning = warnings.join("; also, ");
-            limits.push(own::LimitStatus {
-                limit: Some(limit.settings),
-                running,
-                waiting,
-                warning,
-            });
+            let warning = Some(warnings.join("; also, ")).filter(|it| !it.is_empty());
+            limits.push(Limit::of(limit.settings, running, waiting, warning));
         }
-        Ok(own::ListLimitsResponse { limits })
+        Ok(limits)
     }
 
     /// Returns a warning if no recent work has this name. A failed read must not fail the change that it follows.

@@ -39,6 +39,10 @@ impl LimitTarget {
         self.0.kind_name()
     }
 
+    pub(super) fn work_kind(&self) -> own::WorkKind {
+        self.0.kind()
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.0.name
     }
@@ -127,11 +131,11 @@ impl From<&own::Limit> for LimitSettings {
 }
 
 /// A limit for the work with certain names, in the whole cluster.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Limit {
     /// `activity`, `orchestration` or `entity`.
-    pub(crate) kind: &'static str,
+    pub(crate) kind: String,
     /// In lower case. `*` stands for any text.
     pub(crate) name: String,
     /// Each value of this tag has its own limit.
@@ -153,13 +157,15 @@ impl Limit {
     pub(crate) fn pauses(&self, other: &Limit) -> bool {
         self.is_paused && self.kind == other.kind && NamePattern(&self.name).matches(&other.name)
     }
-}
 
-impl From<own::LimitStatus> for Limit {
-    fn from(own::LimitStatus { limit, running, waiting, warning }: own::LimitStatus) -> Limit {
-        let limit = limit.unwrap_or_default();
+    pub(super) fn of(
+        limit: own::Limit,
+        running: u64,
+        waiting: u64,
+        warning: Option<String>,
+    ) -> Limit {
         Limit {
-            kind: limit.kind_name(),
+            kind: limit.kind_name().to_owned(),
             is_paused: limit.is_paused(),
             settings: LimitSettings::from(&limit),
             name: limit.name,
@@ -167,8 +173,16 @@ impl From<own::LimitStatus> for Limit {
             resumes_with: limit.resumes_with,
             running: limit.concurrent.map(|_| running),
             waiting,
-            warning: Some(warning).filter(|text| !text.is_empty()),
+            warning,
         }
+    }
+
+    /// The same limit in its stored form.
+    pub(crate) fn stored(&self) -> own::Limit {
+        let target =
+            LimitTarget::new(&self.kind, &self.name, self.per_tag.as_deref().unwrap_or_default());
+        let target = target.map(|it| it.0).unwrap_or_default();
+        self.settings.of(own::Limit { resumes_with: self.resumes_with, ..target })
     }
 }
 
@@ -187,12 +201,11 @@ pub(crate) enum LimitChange {
 
 impl HubView {
     pub(crate) async fn limits(&self) -> Result<Vec<Limit>, Status> {
-        Ok(self.api.list_limits(&self.name).await?.limits.into_iter().map(Limit::from).collect())
+        self.api.describe_limits(self, None, None).await
     }
 
     pub(crate) async fn limit(&self, target: &LimitTarget) -> Result<Option<Limit>, Status> {
-        let mut all = self.api.list_limits(&self.name).await?.limits.into_iter();
-        Ok(all.find(|it| it.limit.iter().any(|it| it.has_same_target(&target.0))).map(Limit::from))
+        Ok(self.limits().await?.into_iter().find(|it| it.stored().has_same_target(&target.0)))
     }
 
     /// Returns the kinds of recent work with this name. A partition without a leader must not prevent a pause, so they may lack some.
@@ -271,18 +284,15 @@ impl Api {
         let old = self.stored_limit(hub.id, &target).await?;
         let lifted = old.as_ref().filter(|_| matches!(change, LimitChange::Lift));
         let mut warnings = lifted.map(lift_notes).unwrap_or_default();
-        let limit = hub.changed_limit(target, &change, old)?;
+        let mut limit = hub.changed_limit(target, &change, old.clone())?;
+        // The number 0 is a pause, and must not replace the number for the resume.
+        if matches!(&change, LimitChange::Set(it) if it.concurrent == Some(0))
+            && limit.resumes_with.is_none()
+        {
+            limit.resumes_with = old.and_then(|old| old.with_pause(true).resumes_with);
+        }
         let keeps_pause = !matches!(change, LimitChange::Resume);
-        let all = match change {
-            // The number 0 is a pause, and must not replace the number for the resume.
-            LimitChange::Set(it) if it.concurrent == Some(0) => {
-                self.set_limit(&hub.name, limit.clone(), keeps_pause).await?
-            }
-            _ => self.store_limit(&hub.name, limit.clone(), keeps_pause).await?,
-        };
-        let changed =
-            all.limits.into_iter().find(|it| it.limit.iter().any(|it| it.has_same_target(&limit)));
-        warnings.extend(changed.and_then(|it| Limit::from(it).warning));
+        warnings.extend(self.store_limit(hub, limit, keeps_pause).await?);
         Ok(warnings)
     }
 }

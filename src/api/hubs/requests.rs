@@ -1,27 +1,21 @@
-//! Operations on task hubs: create and delete them (R2.97), list them, change their settings, and count their work items.
+//! Operations on task hubs: create and delete them (R2.97), change their settings, and count their work items.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::time::Duration;
 
 use durahub_cluster::AdmissionClass;
-use durahub_proto::{ErrorReason, own, wire};
+use durahub_proto::{ErrorReason, wire};
 use futures::future::try_join_all;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use crate::admission::throttle::RequestReservation;
 use crate::api::admission::admission_class;
-use crate::api::pages::{PAGE_MAX, own_page_size};
-use crate::api::{Api, HubBacklog, propose, propose_admitted, status, stopping_status};
+use crate::api::{Api, HubBacklog, propose, propose_admitted, status};
 use crate::engine::command::{ClearHub, CreateHub, DeleteHub, SetFrozen};
 use crate::engine::state::HubRecord;
 use crate::engine::{Command, HubId, Reply, read};
-use crate::partition::run_blocking;
 use crate::partition::state_machine::EngineView;
 use crate::partition::state_machine::VersionGate as _;
-use crate::policy::InstancePolicy;
 use crate::policy::handlers::is_handler;
-use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, HubSetting};
+use crate::policy::hub_settings::{self, FROZEN};
 use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
 
 /// Maximum length of a task hub's name, in characters.
@@ -175,41 +169,20 @@ impl Api {
         ))
     }
 
-    /// Returns a page of task hubs in the order of their names. The page omits a task hub if `is_visible` returns
-    /// `false` for its name.
-    pub(crate) async fn list_task_hubs(
-        &self,
-        request: own::ListTaskHubsRequest,
-        reservation: &RequestReservation,
-        is_visible: impl Fn(&str) -> bool,
-    ) -> Result<Response<own::ListTaskHubsResponse>, Status> {
-        let count = own_page_size(request.page_size, PAGE_MAX)?;
-        let policy = self.0.settings.policy.get();
-        let metadata = self.0.metadata.clone();
-        if !metadata.prepare_read().await.map_err(status::from_cluster_error)? {
-            return Err(Status::unavailable("this node is still catching up; repeat the call"));
+    /// Waits until the local copy of the metadata has all changes that were committed before the call.
+    pub(crate) async fn catch_up_with_hubs(&self) -> Result<(), Status> {
+        match self.0.metadata.prepare_read().await.map_err(status::from_cluster_error)? {
+            true => Ok(()),
+            false => Err(Status::unavailable("this node is still catching up; repeat the call")),
         }
-        let reserved = self.reserve_response(reservation).await?;
-        let hubs = run_blocking(move || metadata.read_stale(|rows| read::hubs(&EngineView(rows))));
-        let hubs = hubs.await.ok_or_else(stopping_status)?;
-        let range = (Bound::Excluded(request.after), Bound::Unbounded);
-        let rest = hubs.range::<String, _>(range).filter(|(name, _)| is_visible(name));
-        let hub = |(name, hub): (&String, &HubRecord)| hub_response(name, hub, &policy);
-        let mut rest = rest.map(hub);
-        let task_hubs: Vec<_> = rest.by_ref().take(count).collect();
-        let next_after = match (task_hubs.last(), rest.next()) {
-            (Some(last), Some(_)) => last.name.clone(),
-            _ => String::new(),
-        };
-        Ok(reserved.respond(own::ListTaskHubsResponse { task_hubs, next_after }))
     }
 
-    /// Changes settings of a task hub, and returns the task hub.
+    /// Changes settings of a task hub. Returns warnings about values that are probably not meant.
     pub(crate) async fn set_settings(
         &self,
         name: &str,
         values: &BTreeMap<String, String>,
-    ) -> Result<own::TaskHub, Status> {
+    ) -> Result<Vec<String>, Status> {
         let not_found = || ErrorReason::HubNotFound.error(format!("Task hub not found: {name}"));
         let HubRecord { id, settings, .. } = self.read_hub(name).await?.ok_or_else(not_found)?;
         let mut change = hub_settings::change_of(name, values).map_err(Status::invalid_argument)?;
@@ -253,7 +226,7 @@ impl Api {
             ));
         }
         warnings.extend(hub_settings::contradiction(&hub));
-        Ok(own::TaskHub { warnings, ..hub_response(name, &hub, &self.0.settings.policy.get()) })
+        Ok(warnings)
     }
 
     async fn freeze_partitions(&self, hub: HubId, is_frozen: bool) -> Result<(), Status> {
@@ -297,35 +270,4 @@ pub(crate) fn check_hub_name(name: &str) -> Result<(), String> {
         ));
     }
     Ok(())
-}
-
-/// Creates the description of a task hub for a response.
-pub(crate) fn hub_response(name: &str, hub: &HubRecord, policy: &InstancePolicy) -> own::TaskHub {
-    let (effective, stored) = (policy.retention.for_hub(hub), hub.retention.unwrap_or_default());
-    let setting = |setting: &HubSetting| {
-        let (value, is_default) = setting.value(hub, policy);
-        own::HubSetting { name: setting.name.to_owned(), value, is_default }
-    };
-    let time = |time: Option<Duration>, stored: Option<u64>| {
-        let milliseconds = time.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX));
-        Some(own::Retention { milliseconds, configured: stored.is_none() })
-    };
-    let of_names = hub
-        .settings
-        .iter()
-        .filter(|(name, _)| name.starts_with(idle_entities::PREFIX) || is_handler(name));
-    let of_names = of_names.map(|(name, value)| own::HubSetting {
-        name: name.clone(),
-        value: value.clone(),
-        is_default: false,
-    });
-    own::TaskHub {
-        name: name.to_owned(),
-        created: hub.created,
-        completed: time(effective.completed, stored.completed),
-        failed: time(effective.failed, stored.failed),
-        terminated: time(effective.terminated, stored.terminated),
-        settings: HUB_SETTINGS.iter().map(setting).chain(of_names).collect(),
-        warnings: Vec::new(),
-    }
 }

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_proto::{ErrorReason, own};
+use durahub_proto::ErrorReason;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use super::requests::hub_response;
 use crate::api::instances::list::StateDetail;
 use crate::api::model::{HubView, InstanceStatus, SeriesRange, Time};
 use crate::api::pages::PAGE_MAX;
@@ -19,10 +18,13 @@ use crate::api::{Api, read_partition};
 use crate::dispatch::reporting::names::figures::pattern_of;
 use crate::engine::HubId;
 use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
-use crate::engine::state::CountsRecord;
+use crate::engine::state::{CountsRecord, HubRecord};
+use crate::input::duration::milliseconds;
 use crate::input::words::quote;
 use crate::partition::state_machine::EngineView;
-use crate::policy::handlers::Handlers;
+use crate::policy::handlers::{Handlers, is_handler};
+use crate::policy::hub_settings::HUB_SETTINGS;
+use crate::policy::{InstancePolicy, idle_entities};
 
 /// Maximum number of pages that the node reads to group failures.
 const FAILURE_PAGES: usize = 10;
@@ -43,7 +45,7 @@ const COMPARED_WORDS: usize = 20;
 pub(crate) type FailuresKey = (HubId, SeriesRange, bool);
 
 /// A task hub.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TaskHub {
     pub(crate) name: String,
@@ -55,7 +57,7 @@ pub(crate) struct TaskHub {
 }
 
 /// The value of a setting in one task hub.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct HubSetting {
     pub(crate) value: String,
@@ -64,7 +66,7 @@ pub(crate) struct HubSetting {
 }
 
 /// Time for which a task hub keeps ended instances.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Retention {
     /// 0 means forever.
@@ -73,21 +75,32 @@ pub(crate) struct Retention {
     pub(crate) is_default: bool,
 }
 
-impl From<own::TaskHub> for TaskHub {
-    fn from(hub: own::TaskHub) -> TaskHub {
-        use InstanceStatus::{Completed, Failed, Terminated};
-        let retention =
-            [(Completed, hub.completed), (Failed, hub.failed), (Terminated, hub.terminated)].map(
-                |(status, time)| {
-                    let own::Retention { milliseconds, configured } = time.unwrap_or_default();
-                    (status, Retention { milliseconds, is_default: configured })
-                },
-            );
-        let setting =
-            |own::HubSetting { name, value, is_default }| (name, HubSetting { value, is_default });
-        let settings = hub.settings.into_iter().map(setting).collect();
+impl TaskHub {
+    pub(super) fn of(name: &str, hub: &HubRecord, policy: &InstancePolicy) -> TaskHub {
+        let (effective, stored) =
+            (policy.retention.for_hub(hub), hub.retention.unwrap_or_default());
+        let time = |time: Option<Duration>, stored: Option<u64>| Retention {
+            milliseconds: time.map_or(0, milliseconds),
+            is_default: stored.is_none(),
+        };
+        let retention = [
+            (InstanceStatus::Completed, time(effective.completed, stored.completed)),
+            (InstanceStatus::Failed, time(effective.failed, stored.failed)),
+            (InstanceStatus::Terminated, time(effective.terminated, stored.terminated)),
+        ];
+        let mut settings = BTreeMap::new();
+        for setting in HUB_SETTINGS {
+            let (value, is_default) = setting.value(hub, policy);
+            settings.insert(setting.name.to_owned(), HubSetting { value, is_default });
+        }
+        for (name, value) in &hub.settings {
+            if name.starts_with(idle_entities::PREFIX) || is_handler(name) {
+                settings
+                    .insert(name.clone(), HubSetting { value: value.clone(), is_default: false });
+            }
+        }
         TaskHub {
-            name: hub.name,
+            name: name.to_owned(),
             created_at: Time(hub.created),
             retention: retention.into(),
             settings,
@@ -234,7 +247,7 @@ impl Api {
     pub(crate) fn known_hubs(&self) -> Vec<TaskHub> {
         let policy = self.0.settings.policy.get();
         let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
-        hubs.iter().map(|(name, hub)| hub_response(name, hub, &policy).into()).collect()
+        hubs.iter().map(|(name, hub)| TaskHub::of(name, hub, &policy)).collect()
     }
 
     /// Whether clients may create and delete task hubs.
@@ -250,7 +263,7 @@ impl HubView {
         let record = record.ok_or_else(|| {
             ErrorReason::HubNotFound.error(format!("task hub {} was deleted", self.name))
         })?;
-        Ok(hub_response(&self.name, &record, &self.api.0.settings.policy.get()).into())
+        Ok(TaskHub::of(&self.name, &record, &self.api.0.settings.policy.get()))
     }
 
     pub(crate) fn handlers(&self) -> Result<Vec<Handlers>, Status> {
@@ -375,7 +388,7 @@ mod tests {
         ] {
             assert_eq!(compared_part(text), compared_part(similar));
             let word = FailureMessage { text: text.into(), count: 1 }.filter_word().unwrap();
-            let list = filter::parse("q", &word, ListFilter::default(), 0).unwrap();
+            let list = filter::parse(&word, 0, 0).unwrap();
             let matches = |it: &str| list.texts[0].patterns.iter().any(|own| own.matches(it));
             assert_eq!([text, similar, other].map(matches), [true, true, false], "{word}");
         }

@@ -3,19 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use durahub_proto::own::{self, WaitingFor, WaitingReason};
+use data_encoding::BASE64;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tonic::{Response, Status};
+use tonic::Status;
 use utoipa::ToSchema;
 
 use super::waiting_reasons::for_time;
-use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Failure, HubView, InstanceStatus, Time};
+
+use crate::api::model::{Failure, HubView, InstanceStatus, Time, WaitingFor, WaitingReason};
 use crate::api::{Api, read_partition};
 use crate::engine::read::{GetHeldTurn, GetHolds, excerpt};
 use crate::engine::state;
-use crate::engine::time::timestamp;
+
 use crate::engine::{HubId, InstanceKey, InstanceRecord};
 use crate::policy::hub_settings;
 
@@ -42,6 +42,21 @@ impl Hold {
         };
         Hold { since: Time(since), is_bug, failure }
     }
+}
+
+/// The turn for which an orchestration is held.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct HeldTurn {
+    /// The new events of the turn, as the protocol of the SDKs encodes them, in Base64. Empty unless the orchestration is held. A
+    /// suspended one has no turn either.
+    pub(crate) new_events: Vec<String>,
+    /// The history that these events follow.
+    pub(crate) execution_id: String,
+    /// Number of the events in this history.
+    pub(crate) history_events: u32,
+    /// The setting `hold-on` of the task hub.
+    pub(crate) hold_on: String,
 }
 
 /// The orchestrations of one name that are held with the same type of error.
@@ -91,21 +106,16 @@ impl HubView {
         groups
     }
 
-    pub(crate) async fn held_turn(
-        &self,
-        id: &str,
-        reservation: &RequestReservation,
-    ) -> Result<Response<own::GetHeldTurnResponse>, Status> {
-        let reserved = self.api.reserve_response(reservation).await?;
+    pub(crate) async fn held_turn(&self, id: &str) -> Result<HeldTurn, Status> {
         let query = GetHeldTurn { at: InstanceKey::new(self.id, id), now: self.api.now() };
         let turn = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
         let hub = self.api.read_hub(&self.name).await?.unwrap_or_default();
-        Ok(reserved.respond(own::GetHeldTurnResponse {
-            new_events: turn.new_events.into_iter().map(Into::into).collect(),
+        Ok(HeldTurn {
+            new_events: turn.new_events.iter().map(|it| BASE64.encode(it)).collect(),
             execution_id: turn.execution_id,
             history_events: turn.history_events,
             hold_on: hub_settings::hold_on(&hub).0.to_owned(),
-        }))
+        })
     }
 }
 
@@ -132,10 +142,10 @@ impl Api {
         };
         let parent = self.note_on_parent(hub, instance, record).await.unwrap_or_default();
         Some(WaitingReason {
-            kind: WaitingFor::Rollback.into(),
+            kind: WaitingFor::Rollback,
             text: format!("{cause}{parent} {error_type}: {message}"),
-            since: Some(timestamp(hold.since)),
-            name: record.name().to_owned(),
+            since: Some(Time(hold.since)),
+            name: Some(record.name().to_owned()),
             ..Default::default()
         })
     }

@@ -1,21 +1,17 @@
-//! Lists of orchestrations: `QueryInstances` (contract section 2.9), and `ListInstances`, which
-//! Durahub adds to the protocol for its command line.
+//! Lists of orchestrations: `QueryInstances` (contract section 2.9), and the reads that it shares with a search.
 
 use std::collections::BTreeMap;
 
-use durahub_proto::{Text, own, wire};
+use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::filter;
-use super::retries::ServerRetries;
 use crate::admission::throttle::RequestReservation;
 use crate::api::model::{HubView, Instance, InstanceStatus};
-use crate::api::pages::{PAGE_MAX, Page, PageToken, Slice, SliceQuery, own_page_size, page_size};
+use crate::api::pages::{Page, PageToken, Slice, SliceQuery, page_size};
 use crate::api::{Api, read_partition};
-use crate::clock;
 use crate::engine::read::{
     GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
 };
@@ -24,8 +20,6 @@ use crate::engine::{HubId, ListCursor};
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
-/// Number of the newest field of `InstanceFilter` that this server knows.
-const NEWEST_FILTER_FIELD: u32 = 12;
 
 /// The payloads that the states in a list contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,23 +50,6 @@ pub(crate) struct ListRow {
 impl From<ListRow> for wire::OrchestrationState {
     fn from(row: ListRow) -> Self {
         row.state
-    }
-}
-
-impl From<ListRow> for own::Instance {
-    fn from(row: ListRow) -> Self {
-        let ListNotes { cause, reason, retry, hold } = *row.notes.unwrap_or_default();
-        let server_retries = retry.as_ref().and_then(ServerRetries::of_step).map(Into::into);
-        let (retried_step, retried_failure) = retry.map(|it| (it.name, it.failure.into())).unzip();
-        own::Instance {
-            end_cause: cause,
-            end_reason: reason,
-            retried_step,
-            retried_failure,
-            held_by: hold.map(|it| it.failure.into()),
-            server_retries,
-            ..row.state.into()
-        }
     }
 }
 
@@ -141,46 +118,6 @@ impl Api {
         Ok(reserved.respond(wire::QueryInstancesResponse {
             orchestration_state: page.entries,
             continuation_token: PageToken::encode_next(order, page.next).map(Text::from),
-        }))
-    }
-
-    /// Returns a page of orchestrations for the command line.
-    pub(crate) async fn list_instances(
-        &self,
-        hub: HubId,
-        request: own::ListInstancesRequest,
-        reservation: &RequestReservation,
-    ) -> Result<Response<own::ListInstancesResponse>, Status> {
-        let count = own_page_size(request.page_size, PAGE_MAX)?;
-        let filter = request.filter.unwrap_or_default();
-        let list = conditions_in_fields(hub, &filter)?;
-        let list = filter::parse("filter.query", &filter.query, list, clock::scheduler_now())?;
-        let newest_first = filter.newest_first && list.order() != ListOrder::Id;
-        // A page token is valid for one direction only.
-        let token_order = if newest_first { -list.order } else { list.order };
-        let after = PageToken::parse("after", Some(&request.after.into()), token_order)?;
-        let reserved = self.reserve_response(reservation).await?;
-        let detail = match request.causes && !request.payloads {
-            true => StateDetail::Excerpts,
-            false => StateDetail::requested(request.payloads),
-        };
-        let is_first = after.is_none();
-        let mut page =
-            self.read_states::<own::Instance>(list, newest_first, after, count, detail).await?;
-        page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;
-        if !request.payloads {
-            page.entries.iter_mut().for_each(|it| it.custom_status = None);
-        }
-        let view =
-            HubView { api: self.clone(), id: hub, name: String::new(), shows_payloads: true };
-        // If the filter finds nothing at all, the notes suggest why.
-        let notes =
-            view.filter_notes(&filter.query, is_first && page.entries.is_empty()).boxed().await;
-        Ok(reserved.respond(own::ListInstancesResponse {
-            instances: page.entries,
-            next_after: PageToken::encode_next(token_order, page.next).unwrap_or_default(),
-            newest_filter_field: NEWEST_FILTER_FIELD,
-            notes,
         }))
     }
 
@@ -268,58 +205,5 @@ pub(crate) fn statuses(field: &str, numbers: &[i32]) -> Result<Vec<i32>, Status>
             "{field}: {number} is not an orchestration status; see OrchestrationStatus in the protocol"
         ))),
         None => Ok(numbers.to_vec()),
-    }
-}
-
-/// Reads all fields of a filter but its query. They select one index, so a range of ends excludes a prefix of ids, for example.
-fn conditions_in_fields(hub: HubId, filter: &own::InstanceFilter) -> Result<ListFilter, Status> {
-    Api::check_prefix("filter.id_prefix", &filter.id_prefix)?;
-    let is_by_end = filter.ended_from.or(filter.ended_to).is_some();
-    let is_by_creation = filter.created_from.or(filter.created_to).is_some();
-    let is_by_id = !filter.id_prefix.is_empty();
-    if is_by_end && (is_by_creation || is_by_id) {
-        return Err(Status::invalid_argument(
-            "filter: ended_from and ended_to cannot be combined with id_prefix, created_from or created_to",
-        ));
-    }
-    if filter.newest_first && is_by_id {
-        return Err(Status::invalid_argument(
-            "filter: newest_first cannot be combined with id_prefix, because that list is sorted by id",
-        ));
-    }
-    let order = if is_by_end {
-        ListOrder::Ended
-    } else if is_by_id {
-        ListOrder::Id
-    } else {
-        ListOrder::Created
-    };
-    Ok(ListFilter {
-        hub,
-        order: order.into(),
-        statuses: statuses("filter.statuses", &filter.statuses)?,
-        from: filter.ended_from.or(filter.created_from).as_ref().map(nanos),
-        before: filter.ended_to.or(filter.created_to).as_ref().map(exclusive_end),
-        prefix: filter.id_prefix.clone(),
-        name: filter.name.clone(),
-        tags: filter.tags.clone(),
-        parent: filter.parent_instance_id.clone(),
-        updated_before: filter.updated_to.as_ref().map(exclusive_end),
-        ..Default::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn responses_name_the_newest_field_of_the_filter() {
-        let set = prost_types::FileDescriptorSet::decode(durahub_proto::OWN_DESCRIPTORS);
-        let messages = set.unwrap().file.into_iter().flat_map(|file| file.message_type);
-        let mut filters = messages.filter(|message| message.name() == "InstanceFilter");
-        let fields = filters.next().unwrap().field;
-        let newest = fields.iter().map(|field| field.number()).max();
-        assert_eq!(newest, Some(NEWEST_FILTER_FIELD as i32));
     }
 }

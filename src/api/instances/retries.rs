@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use durahub_proto::own;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -51,7 +50,7 @@ impl ServerRetries {
             error_type: error_type.to_owned(),
             text: String::new(),
         };
-        retries.text = retries.describe(&time_in_text(&retries.since.into()));
+        retries.text = retries.describe(&time_in_text(retries.since));
         retries
     }
 
@@ -76,17 +75,6 @@ impl ServerRetries {
             text += &format!("; next attempt in {}", rough_duration(next.since(Time::now())));
         }
         text
-    }
-}
-
-impl From<ServerRetries> for own::ServerRetries {
-    fn from(it: ServerRetries) -> own::ServerRetries {
-        own::ServerRetries {
-            failures: it.failures,
-            since: Some(it.since.into()),
-            next_attempt: it.next_attempt_at.map(Into::into),
-            text: it.text,
-        }
     }
 }
 

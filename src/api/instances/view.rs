@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use durahub_proto::own::WaitingFor;
 use durahub_proto::wire::{self, OrchestrationStatus};
 use durahub_proto::{ErrorReason, Text};
 use futures::FutureExt as _;
@@ -176,14 +175,14 @@ pub(crate) struct Failure {
 }
 
 /// A page of a search.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct InstancePage {
     /// If few instances match, a page can be short or empty although further pages follow.
     pub(crate) items: Vec<Instance>,
     /// Value of the parameter `page` for the next page. Null after the last page.
     pub(crate) next: Option<String>,
-    /// The search has covered all instances back to this time. Null after the last page, and in a list by id.
+    /// The search has covered all instances back to this time. Null after the last page, and unless the newest come first.
     pub(crate) looked_back_to: Option<Time>,
     /// Sentences for people about the words of the filter. An empty first page names near matches.
     pub(crate) notes: Vec<String>,
@@ -193,13 +192,12 @@ pub(crate) struct InstancePage {
 }
 
 /// Something that an orchestration waits for.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WaitingReason {
     /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback`,
     /// `unfreeze`, `cancel`, `retry` and `unspecified`.
     #[schema(value_type = String)]
-    #[serde(serialize_with = "serialize_waiting_for")]
     pub(crate) kind: WaitingFor,
     /// Explanation for people. The wording can change.
     pub(crate) text: String,
@@ -217,38 +215,77 @@ impl WaitingReason {
     /// Returns the text before a time, this time, and the rest. `None` if the text names neither `until` nor `since`.
     pub(crate) fn parts(&self) -> Option<(&str, Time, &str)> {
         self.until.into_iter().chain(self.since).find_map(|time| {
-            let (before, after) = self.text.split_once(&time_in_text(&time.into()))?;
+            let (before, after) = self.text.split_once(&time_in_text(time))?;
             Some((before, time, after))
         })
     }
 }
 
-fn serialize_waiting_for<S: serde::Serializer>(
-    kind: &WaitingFor,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&kind.as_str_name().trim_start_matches("WAITING_FOR_").to_lowercase())
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WaitingFor {
+    StartTime,
+    /// The end of a suspension.
+    Resume,
+    Lock,
+    /// A worker that accepts the next turn, activity or operation.
+    Worker,
+    /// The result of such work, which a worker executes.
+    Result,
+    Child,
+    Timer,
+    Event,
+    Limit,
+    /// A worker whose code fits the history. The orchestration is held.
+    Rollback,
+    Unfreeze,
+    /// The open steps of a cancelled orchestration, or the end of its grace.
+    Cancel,
+    /// The next attempt of an activity that the server retries.
+    Retry,
+    #[default]
+    Unspecified,
+}
+
+/// Why retention keeps an ended orchestration.
+#[derive(Deserialize, Serialize, ToSchema)]
+pub(crate) struct RetentionNote {
+    /// A sentence for people. Null unless retention keeps the orchestration for its parent.
+    pub(crate) text: Option<String>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SearchOptions {
+    pub(crate) oldest_first: bool,
+    /// Whole payloads instead of their beginnings.
+    pub(crate) payloads: bool,
+    /// The page omits newer instances.
+    pub(crate) newest: Option<Time>,
 }
 
 impl HubView {
-    /// Returns the orchestrations that match a filter, newest first. With `newest`, the page omits newer instances.
+    /// Returns the orchestrations that match a filter.
     pub(crate) async fn search(
         &self,
         query: &str,
         page: &str,
         limit: usize,
-        newest: Option<Time>,
+        SearchOptions { oldest_first, payloads, newest }: SearchOptions,
     ) -> Result<InstancePage, Status> {
         let mut list = self.parse_filter(query, Time::now())?;
         let order = list.order();
         if let Some(newest) = newest {
             list.before = Some(list.before.unwrap_or(i64::MAX).min(newest.0.saturating_add(1)));
         }
-        let after = PageToken::parse("page", Some(&page.into()), -list.order)?;
+        let newest_first = !oldest_first && order != ListOrder::Id;
+        // A page token is valid for one direction only.
+        let token_order = if oldest_first { list.order } else { -list.order };
+        let after = PageToken::parse("page", Some(&page.into()), token_order)?;
         let is_continued = after.is_some();
         let sent_items = || self.api.0.dispatch.sent_items();
         let (began, sent_before) = (Instant::now(), sent_items());
-        let page = self.scan(&list, after, limit, StateDetail::Excerpts).await?;
+        let detail = if payloads { StateDetail::Payloads } else { StateDetail::Excerpts };
+        let page = self.scan_in_order(&list, newest_first, after, limit, detail).await?;
         let is_busy = (sent_items() - sent_before) as f64
             > BUSY_ITEMS_PER_SECOND * began.elapsed().as_secs_f64();
         if is_busy && is_continued && page.entries.is_empty() && page.next.is_some() {
@@ -262,11 +299,12 @@ impl HubView {
                 ListOrder::Id => None,
             }),
             // The cursors of a list with the newest first contain inverted times.
-            looked_back_to: match order {
-                ListOrder::Id => None,
-                _ => page.next.as_ref().map(|next| Time(!next.time)),
-            },
-            next: PageToken::encode_next(-list.order, page.next),
+            looked_back_to: page
+                .next
+                .as_ref()
+                .filter(|_| newest_first)
+                .map(|next| Time(!next.time)),
+            next: PageToken::encode_next(token_order, page.next),
             notes: Vec::new(),
             items,
         })
@@ -292,8 +330,7 @@ impl HubView {
     }
 
     pub(crate) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
-        let list =
-            filter::parse("q", query, ListFilter { hub: self.id, ..Default::default() }, now.0)?;
+        let list = filter::parse(query, self.id, now.0)?;
         // The matches of a search would reveal these texts.
         for (field, word) in
             [(TextField::ErrorMessage, "message"), (TextField::CustomStatus, "custom")]
@@ -306,8 +343,7 @@ impl HubView {
         Ok(list)
     }
 
-    /// Reads one page of a search. A page that has read many rows is followed by a pause, so that a long search leaves
-    /// most of the time to the dispatch of work.
+    /// Reads one page of a search, newest first or by id.
     pub(in crate::api) async fn scan(
         &self,
         list: &ListFilter,
@@ -315,8 +351,20 @@ impl HubView {
         limit: usize,
         detail: StateDetail,
     ) -> Result<Page<ListRow>, Status> {
+        self.scan_in_order(list, list.order() != ListOrder::Id, after, limit, detail).await
+    }
+
+    /// A page that has read many rows is followed by a pause, so that a long search leaves most of the time to the dispatch of work.
+    async fn scan_in_order(
+        &self,
+        list: &ListFilter,
+        newest_first: bool,
+        after: Option<ListCursor>,
+        limit: usize,
+        detail: StateDetail,
+    ) -> Result<Page<ListRow>, Status> {
         let search = self.shared().searches.acquire().await;
-        let (began, newest_first) = (Instant::now(), list.order() != ListOrder::Id);
+        let began = Instant::now();
         let page =
             self.api.read_states(list.clone(), newest_first, after, limit, detail).boxed().await?;
         drop(search);
@@ -358,18 +406,7 @@ impl HubView {
 
     /// Explains why an orchestration waits, the most important reason first. Empty if the orchestration has ended.
     pub(crate) async fn waiting_reasons(&self, id: &str) -> Result<Vec<WaitingReason>, Status> {
-        let reasons = self.api.explain_wait(self.id, id, self.shows_payloads).boxed().await?;
-        let filled = |text: String| Some(text).filter(|text| !text.is_empty());
-        let reasons = reasons.into_iter().map(|reason| WaitingReason {
-            kind: reason.kind(),
-            text: reason.text,
-            name: filled(reason.name),
-            instance_id: filled(reason.instance_id),
-            since: reason.since.map(Time::from),
-            until: reason.until.map(Time::from),
-            worker: filled(reason.worker),
-        });
-        Ok(reasons.collect())
+        self.api.explain_wait(self.id, id, self.shows_payloads).boxed().await
     }
 
     /// Says why retention keeps an ended orchestration for its parent.

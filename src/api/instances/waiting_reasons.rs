@@ -5,24 +5,20 @@
 
 use std::collections::HashMap;
 
-use durahub_proto::own::{self, WaitingFor, WaitingReason};
 use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemStates};
 use durahub_proto::wire::OrchestrationStatus;
 use tokio::sync::OnceCell;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::actions::SUSPENSION_NOTE;
-use crate::api::model::{Action, Ending, Hold, HubView, ServerRetries};
+use crate::api::model::{SECOND, ServerRetries, Time, WaitingFor, WaitingReason};
 use crate::api::{Api, read_partition};
 use crate::clock;
 use crate::dispatch::queue::{COPIES_MAX, RETURNS_MAX};
 use crate::engine::read::{
-    GetHead, GetState, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
+    GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
     short_error_type,
 };
 use crate::engine::state::{CancelRecord, HandlerRef, is_terminal};
-use crate::engine::time::{nanos, timestamp};
 use crate::engine::{HubId, InstanceKey, InstanceRecord, is_entity};
 
 /// Maximum number of reasons in a response.
@@ -48,51 +44,8 @@ pub(crate) enum ActivityState {
 }
 
 impl Api {
-    /// Returns what an orchestration waits for, the most important reason first.
-    pub(crate) async fn waiting_reasons(
-        &self,
-        hub: HubId,
-        request: &own::GetWaitingReasonsRequest,
-        reservation: &RequestReservation,
-    ) -> Result<Response<own::GetWaitingReasonsResponse>, Status> {
-        let instance = &request.instance_id;
-        let reserved = self.reserve_response(reservation).await?;
-        let reasons = self.explain_wait(hub, instance, true).await?;
-        let mut response = own::GetWaitingReasonsResponse {
-            reasons,
-            knows_no_handler: true,
-            stores_termination: self.takes_late_stop(hub, instance, Action::Terminate).await?,
-            ..Default::default()
-        };
-        let view = self.known_view(&self.0.dispatch.hub_name(hub));
-        if view.as_ref().is_some_and(HubView::has_retry_rule) {
-            response.suspension_notes.push(SUSPENSION_NOTE.to_owned());
-        }
-        if response.reasons.is_empty() {
-            response.retention =
-                self.explain_retention(hub, instance).await.ok().flatten().unwrap_or_default();
-            response.has_running_descendant = request.checks_descendants
-                && Box::pin(self.terminates_descendants(hub, instance)).await?;
-        } else if request.checks_descendants
-            && let Some(view) = view
-        {
-            response
-                .termination_notes
-                .extend(Box::pin(view.coming_handler(instance, Action::Terminate)).await?);
-        }
-        let query = GetState { at: InstanceKey::new(hub, instance), ..Default::default() };
-        let state = read_partition(self.0.partitions.of(hub, instance), query).await?;
-        if let Some(end) = state.end {
-            response.ending_json = serde_json::json!(Ending::of(*end, true)).to_string();
-        }
-        if let Some(hold) = state.hold {
-            response.hold_json = serde_json::json!(Hold::of(*hold, true)).to_string();
-        }
-        Ok(reserved.respond(response))
-    }
-
-    /// Like [`Api::waiting_reasons`]. Without `payloads`, the texts contain no error message and no reason of a
-    /// suspension.
+    /// Returns what an orchestration waits for, the most important reason first. Without `payloads`, the texts contain no error
+    /// message and no reason of a suspension.
     pub(crate) async fn explain_wait(
         &self,
         hub: HubId,
@@ -105,13 +58,13 @@ impl Api {
         let mut reasons = reasons.map_or_else(Vec::new, |(_, reasons)| reasons);
         if !reasons.is_empty() && self.is_frozen(hub) {
             // These reasons would blame the workers or a limit.
-            reasons.retain(|it| !matches!(it.kind(), WaitingFor::Worker | WaitingFor::Limit));
+            reasons.retain(|it| !matches!(it.kind, WaitingFor::Worker | WaitingFor::Limit));
             let text =
                 "The task hub is frozen. The instance continues after `durahub hub unfreeze`."
                     .to_owned();
             reasons.insert(
                 0,
-                WaitingReason { kind: WaitingFor::Unfreeze.into(), text, ..Default::default() },
+                WaitingReason { kind: WaitingFor::Unfreeze, text, ..Default::default() },
             );
         }
         Ok(reasons)
@@ -197,7 +150,7 @@ impl Api {
             if let Some(retried) =
                 steps.retries.iter().find(|it| Some(it.task_id) == activity.task_id)
             {
-                reason = retry_reason(retried, reason);
+                reason = retry_reason(&activity.name, retried, reason);
             } else if let Some(failures) = &steps.failures
                 && failures.name == activity.name
             {
@@ -332,7 +285,7 @@ impl Api {
         instance: &str,
         set: &[String],
     ) -> Result<WaitingReason, Status> {
-        let kind = WaitingFor::Lock.into();
+        let kind = WaitingFor::Lock;
         for entity in set.iter().take(LOCKS_MAX) {
             if let Some(owner) = self.lock_owner(hub, entity).await?
                 && owner.instance != instance
@@ -342,7 +295,7 @@ impl Api {
                     owner.instance,
                     for_time(owner.since)
                 );
-                let instance_id = entity.clone();
+                let instance_id = Some(entity.clone());
                 return Ok(WaitingReason { kind, text, instance_id, ..Default::default() });
             }
         }
@@ -372,15 +325,15 @@ impl Api {
         let owner = self.lock_owner(hub, entity).await?;
         let mut reason = match owner.filter(|owner| owner.instance != instance) {
             Some(owner) => WaitingReason {
-                kind: WaitingFor::Lock.into(),
+                kind: WaitingFor::Lock,
                 text: format!(
                     "Waiting for {what}{}. {} has locked the entity{}.",
                     for_time(*since),
                     owner.instance,
                     for_time(owner.since)
                 ),
-                name: operation.clone(),
-                since: Some(timestamp(*since)),
+                name: Some(operation.clone()),
+                since: Some(Time(*since)),
                 ..Default::default()
             },
             None => {
@@ -388,7 +341,7 @@ impl Api {
                 states.reason(0, &what, operation, *since)
             }
         };
-        reason.instance_id.clone_from(entity);
+        reason.instance_id = Some(entity.clone());
         Ok(reason)
     }
 }
@@ -409,9 +362,9 @@ impl WorkStates<'_> {
     fn reason(&self, index: usize, what: &str, name: &str, since: i64) -> WaitingReason {
         let state = self.states.items.get(index).cloned().unwrap_or_default();
         let mut reason = WaitingReason {
-            kind: WaitingFor::Worker.into(),
-            name: name.to_owned(),
-            since: Some(timestamp(since)),
+            kind: WaitingFor::Worker,
+            name: Some(name.to_owned()),
+            since: Some(Time(since)),
             ..Default::default()
         };
         if state.phase() == ItemPhase::Unspecified {
@@ -419,14 +372,14 @@ impl WorkStates<'_> {
             return reason;
         }
         if state.phase() == ItemPhase::Leased {
-            reason.kind = WaitingFor::Result.into();
-            reason.since = Some(timestamp(state.since));
+            reason.kind = WaitingFor::Result;
+            reason.since = Some(Time(state.since));
             let time = for_time(state.since);
             match self.workers.and_then(|workers| workers.get(&(state.run, state.stream))) {
                 Some((worker, node)) => {
                     let node = node.map(|it| format!(" (node {it})")).unwrap_or_default();
                     reason.text = format!("{worker}{node} has been executing {what}{time}.");
-                    reason.worker.clone_from(worker);
+                    reason.worker = Some(worker.clone());
                 }
                 None if state.run == 0 => {
                     reason.text = format!("The worker that executed {what} has disconnected.");
@@ -443,8 +396,8 @@ impl WorkStates<'_> {
                 reason.text +=
                     " The work or its result may have been lost with a connection or a node.";
             }
-            reason.until = state.sent_again_at.map(timestamp);
-            match &reason.until {
+            reason.until = state.sent_again_at.map(Time);
+            match reason.until {
                 Some(until) => {
                     reason.text +=
                         &format!(" Without a result, it is sent again {}.", at_time(until));
@@ -455,7 +408,7 @@ impl WorkStates<'_> {
             return reason;
         }
         if !state.limits.is_empty() {
-            reason.kind = WaitingFor::Limit.into();
+            reason.kind = WaitingFor::Limit;
             reason.text = format!(
                 "{what} has waited for a limit{} ({}).",
                 for_time(state.since),
@@ -527,8 +480,8 @@ fn cancel_reason(
     steps: &OpenSteps,
 ) -> WaitingReason {
     let mut reason = WaitingReason {
-        kind: WaitingFor::Cancel.into(),
-        since: Some(timestamp(cancel.since)),
+        kind: WaitingFor::Cancel,
+        since: Some(Time(cancel.since)),
         ..Default::default()
     };
     let undone = record.postponed_end().map(|it| {
@@ -543,7 +496,7 @@ fn cancel_reason(
         format!("The instance is being undone after its {cause}.")
     });
     if let (Some(undone), Some(handler)) = (&undone, record.handler()) {
-        reason.instance_id.clone_from(&handler.instance);
+        reason.instance_id = Some(handler.instance.clone());
         reason.text = format!(
             "{undone} It ends when its handler {} ends, or is terminated.",
             handler.instance
@@ -554,8 +507,8 @@ fn cancel_reason(
         .map_or_else(|| "The cancellation".to_owned(), |it| it + " Before its handler starts, it");
     reason.text = format!("{subject} waits for {}.", awaited_steps(cancel, steps));
     if cancel.children_until.is_none() {
-        let until = timestamp(cancel.request.until);
-        reason.text += &format!(" Its grace ends {}.", at_time(&until));
+        let until = Time(cancel.request.until);
+        reason.text += &format!(" Its grace ends {}.", at_time(until));
         reason.until = Some(until);
     }
     reason
@@ -586,22 +539,22 @@ fn suspension_reason(since: i64, reason: &str, events: u32) -> WaitingReason {
         1 => text += " 1 external event is waiting.",
         _ => text += &format!(" {events} external events are waiting."),
     }
-    let (kind, since) = (WaitingFor::Resume.into(), Some(timestamp(since)));
+    let (kind, since) = (WaitingFor::Resume, Some(Time(since)));
     WaitingReason { kind, text, since, ..Default::default() }
 }
 
 /// Describes the wait for the earliest and the newest timer. `is_only` is true if no other reason was found. Then the text
 /// adds that the orchestration may also be waiting for an event.
 fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
-    let until = timestamp(*steps.timers.first()?);
+    let until = Time(*steps.timers.first()?);
     let event = if is_only { ", or for an event" } else { "" };
-    let mut text = format!("Waiting for a timer {}{event}.", at_time(&until));
+    let mut text = format!("Waiting for a timer {}{event}.", at_time(until));
     // The SDKs do not report that the code has cancelled a timer.
-    let newest = timestamp(steps.newest_timer);
+    let newest = Time(steps.newest_timer);
     if steps.newest_timer != 0 && newest != until {
         text += &format!(
             " The newest timer is due {}; the code may no longer wait for older ones.",
-            at_time(&newest)
+            at_time(newest)
         );
     }
     // The timer may be the SDK's backoff before it retries a failed activity, so mention the failures.
@@ -610,7 +563,7 @@ fn timer_reason(steps: &OpenSteps, is_only: bool) -> Option<WaitingReason> {
     {
         text += &failure_text(failures);
     }
-    let kind = WaitingFor::Timer.into();
+    let kind = WaitingFor::Timer;
     Some(WaitingReason { kind, text, until: Some(until), ..Default::default() })
 }
 
@@ -620,7 +573,7 @@ fn event_reason(pending: u32) -> WaitingReason {
         return WaitingReason { text, ..Default::default() };
     }
     let text = "Waiting for an external event. The protocol does not say which.".to_owned();
-    WaitingReason { kind: WaitingFor::Event.into(), text, ..Default::default() }
+    WaitingReason { kind: WaitingFor::Event, text, ..Default::default() }
 }
 
 fn backlog_text(events: u32) -> String {
@@ -635,17 +588,17 @@ fn backlog_text(events: u32) -> String {
 }
 
 /// Describes an activity that the server retries. `attempt` says what its next attempt waits for, unless it is in its pause.
-fn retry_reason(retried: &RetriedActivity, attempt: WaitingReason) -> WaitingReason {
+fn retry_reason(name: &str, retried: &RetriedActivity, attempt: WaitingReason) -> WaitingReason {
     let retries = ServerRetries::of(retried.progress, &retried.failure.error_type);
     let error = &retried.failure.error_message;
-    let text = format!("Activity {} {}. Last error: {error}", attempt.name, retries.text);
+    let text = format!("Activity {name} {}. Last error: {error}", retries.text);
     match retries.next_attempt_at {
         Some(next) => WaitingReason {
-            kind: WaitingFor::Retry.into(),
+            kind: WaitingFor::Retry,
             text,
             name: attempt.name,
-            since: Some(retries.since.into()),
-            until: Some(next.into()),
+            since: Some(retries.since),
+            until: Some(next),
             ..Default::default()
         },
         None => WaitingReason { text: format!("{} {text}", attempt.text), ..attempt },
@@ -669,22 +622,24 @@ pub(super) fn for_time(since: i64) -> String {
 }
 
 /// Returns a phrase for a future time, such as "at 2030-01-31T08:00:00Z, in 3 h".
-fn at_time(time: &prost_types::Timestamp) -> String {
-    let left = nanos(time).saturating_sub(clock::scheduler_now());
+fn at_time(time: Time) -> String {
+    let left = time.0.saturating_sub(clock::scheduler_now());
     format!("at {}, in {}", time_in_text(time), clock::rough_duration(left))
 }
 
-/// Writes a due time. The protocol has each reason as one text, so the dashboard finds the time again with this function.
-pub(crate) fn time_in_text(time: &prost_types::Timestamp) -> String {
-    prost_types::Timestamp { nanos: 0, ..*time }.to_string()
+/// Writes a due time in whole seconds. Each reason is one text, so the dashboard finds the time again with this function.
+pub(crate) fn time_in_text(time: Time) -> String {
+    Time(time.0.saturating_sub(time.0.rem_euclid(SECOND))).to_string()
 }
 
 /// Says why an orchestration makes no progress, whatever its steps do.
 fn standstill_reason(record: &InstanceRecord, steps: &OpenSteps) -> Option<WaitingReason> {
-    if let Some(start) = record.scheduled_start().filter(|_| record.awaits_start_time()) {
+    if let Some(start) =
+        record.scheduled_start().map(Time::from).filter(|_| record.awaits_start_time())
+    {
         return Some(WaitingReason {
-            kind: WaitingFor::StartTime.into(),
-            text: format!("Starts {}.", at_time(&start)),
+            kind: WaitingFor::StartTime,
+            text: format!("Starts {}.", at_time(start)),
             until: Some(start),
             ..Default::default()
         });
@@ -714,7 +669,7 @@ fn compensation_reason(parent: &str, child: &str, handler: &HandlerRef) -> Waiti
     } else {
         text += &format!(" Its handler {id} is running.");
     }
-    let (kind, instance_id) = (WaitingFor::Child.into(), child.to_owned());
+    let (kind, instance_id) = (WaitingFor::Child, Some(child.to_owned()));
     WaitingReason { kind, text, instance_id, ..Default::default() }
 }
 
@@ -727,6 +682,7 @@ fn child_reason(child: &str, name: String, inner: Option<&WaitingReason>) -> Wai
     if let Some(inner) = inner {
         text += &format!(" {}", inner.text);
     }
-    let (kind, instance_id) = (WaitingFor::Child.into(), child.to_owned());
+    let (kind, instance_id) = (WaitingFor::Child, Some(child.to_owned()));
+    let name = Some(name).filter(|it| !it.is_empty());
     WaitingReason { kind, text, name, instance_id, ..Default::default() }
 }

@@ -28,6 +28,7 @@ use crate::partition::state_machine::EngineView;
 use cache::{BackgroundCache, Cache};
 
 pub(crate) use super::endings::view::*;
+pub(crate) use super::entities::locks::*;
 pub(crate) use super::entities::view::*;
 pub(crate) use super::hubs::attention::*;
 pub(crate) use super::hubs::health::*;
@@ -51,6 +52,7 @@ pub(crate) use super::repairs::rewind::RepairOptions;
 pub(crate) use super::repairs::step_control::*;
 pub(crate) use super::schedules::of_sdks::*;
 pub(crate) use super::schedules::view::*;
+pub(crate) use super::time::{AdvanceTime, AdvancedTime};
 pub(crate) use super::workers::view::*;
 pub(crate) use crate::api::actions::Action;
 pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};

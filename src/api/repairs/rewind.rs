@@ -15,11 +15,19 @@ use crate::engine::repair::{GetRepair, StepRef};
 use crate::engine::state::SkipReason;
 use crate::engine::{Command, HubId, InstanceKey};
 
-pub(crate) use durahub_proto::own::RepairOptions;
-
 /// Maximum number of the events to drop, and maximum size of each name in bytes.
 const DROPPED_MAX: usize = 100;
 const NAME_BYTES: usize = 1024;
+
+/// The fields of `RewindOptions` and `ResetOptions` that decide what runs again.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct RepairOptions {
+    pub(crate) repeat_failed: bool,
+    pub(crate) shift_timers: bool,
+    pub(crate) drop_events: Vec<String>,
+    pub(crate) undo_anyway: bool,
+    pub(crate) to_end: bool,
+}
 
 /// A rewind or a reset, as its user has requested it.
 #[derive(Clone, Default)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use durahub_proto::{ErrorReason, Text, own, wire};
+use durahub_proto::{ErrorReason, Text, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
@@ -325,6 +325,19 @@ impl HubView {
     }
 }
 
+/// The result of an action on a step.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ChangedStep {
+    /// Number of the step.
+    pub(crate) step: u32,
+    /// Whether the activity waits for its retry, so that the action applies to its next attempt.
+    pub(crate) is_next_attempt: bool,
+    /// Sentences about what else has happened. They become warnings.
+    #[serde(skip)]
+    pub(crate) notes: Vec<String>,
+}
+
 impl Api {
     /// Changes a step. `step` is a number, or a name that only one open step has.
     pub(crate) async fn control_step(
@@ -333,13 +346,13 @@ impl Api {
         id: &str,
         step: &str,
         request: StepRequest,
-    ) -> Result<own::ControlStepResponse, Status> {
+    ) -> Result<ChangedStep, Status> {
         let CheckedStep { run, number, retry_note, unawaited, event } =
             hub.check_step(id, step, &request).await?;
         let retry_warning = request.retry_warning();
         let StepRequest { action, result, error, no_retry, .. } = request;
         let result = result.map(Text::from);
-        let mut response = own::ControlStepResponse {
+        let mut response = ChangedStep {
             step: number,
             is_next_attempt: retry_note.is_some(),
             notes: retry_note.into_iter().chain(retry_warning).collect(),

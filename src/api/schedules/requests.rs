@@ -8,8 +8,8 @@ use futures::future::try_join_all;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::api::model::SECOND;
-use crate::api::pages::{PAGE_MAX, own_page_size};
+use crate::api::model::{AddedRuns, BackfillRequest, Items, SECOND, Time};
+
 use crate::api::{Api, SEND_LIMIT, read_partition, status};
 use crate::engine::calendar::Calendar;
 use crate::engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
@@ -33,7 +33,7 @@ impl Api {
         &self,
         hub: HubId,
         request: own::PutScheduleRequest,
-    ) -> Result<own::Schedule, Status> {
+    ) -> Result<(), Status> {
         let spec =
             cron::normalize(request.spec.unwrap_or_default()).map_err(Status::invalid_argument)?;
         let (name, request) =
@@ -47,8 +47,8 @@ impl Api {
             Command::PutSchedule(PutSchedule { hub, request }),
             "schedule stored",
         )
-        .await?;
-        self.get_schedule(hub, &name).await
+        .await
+        .map(drop)
     }
 
     pub(crate) fn check_run_ids(&self, name: &str) -> Result<(), Status> {
@@ -87,7 +87,7 @@ impl Api {
                 "catchUp: is 0, but each run is a moment late; use at least one second".to_owned()
             );
         }
-        check_overlap(Some(spec.overlap))?;
+
         self.limits().check_start(&wire::CreateInstanceRequest {
             name: spec.orchestration.clone(),
             version: spec.version.clone().map(Into::into),
@@ -147,29 +147,26 @@ impl Api {
     pub(crate) async fn list_schedules(
         &self,
         hub: HubId,
-        request: own::ListSchedulesRequest,
-    ) -> Result<own::ListSchedulesResponse, Status> {
-        let count = own_page_size(request.page_size, PAGE_MAX)?;
-        let query = GetSchedules {
-            hub,
-            name: excerpt(&request.after).to_owned(),
-            limit: Some(count as u32 + 1),
-        };
+        after: &str,
+        count: usize,
+    ) -> Result<Items<own::Schedule>, Status> {
+        let query =
+            GetSchedules { hub, name: excerpt(after).to_owned(), limit: Some(count as u32 + 1) };
         let parts = self.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
         let parts = try_join_all(parts).await?;
         let mut all: Vec<_> = parts.into_iter().flat_map(|it| it.schedules).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
-        let (mut page, mut bytes) = (own::ListSchedulesResponse::default(), 0);
+        let (mut page, mut bytes) = (Items::<own::Schedule>::from(Vec::new()), 0);
         for mut schedule in all {
             bytes += schedule.encoded_len();
-            let is_full = page.schedules.len() == count || bytes > SEND_LIMIT / 2;
-            if is_full && let Some(last) = page.schedules.last() {
-                page.next_after = last.name.clone();
+            let is_full = page.items.len() == count || bytes > SEND_LIMIT / 2;
+            if is_full && let Some(last) = page.items.last() {
+                page.next = Some(last.name.clone());
                 break;
             }
             self.add_next_times(&mut schedule, 1);
             schedule.choose_gap(self.now());
-            page.schedules.push(schedule);
+            page.items.push(schedule);
         }
         Ok(page)
     }
@@ -179,12 +176,11 @@ impl Api {
         hub: HubId,
         name: &str,
         is_paused: bool,
-    ) -> Result<own::Schedule, Status> {
+    ) -> Result<(), Status> {
         let command =
             Command::PauseSchedule(PauseSchedule { at: InstanceKey::new(hub, name), is_paused });
         let log_message = if is_paused { "schedule paused" } else { "schedule resumed" };
-        self.change_schedule(hub, name, command, log_message).await?;
-        self.get_schedule(hub, name).await
+        self.change_schedule(hub, name, command, log_message).await.map(drop)
     }
 
     pub(crate) async fn delete_schedule(&self, hub: HubId, name: &str) -> Result<(), Status> {
@@ -195,15 +191,15 @@ impl Api {
     pub(crate) async fn trigger_schedule(
         &self,
         hub: HubId,
-        request: own::TriggerScheduleRequest,
-    ) -> Result<own::AddedRuns, Status> {
-        check_overlap(request.overlap).map_err(Status::invalid_argument)?;
+        name: String,
+        overlap: Option<Overlap>,
+    ) -> Result<AddedRuns, Status> {
         let runs =
             vec![PlannedRun { time: self.now() / MILLISECOND * MILLISECOND, is_manual: true }];
         self.add_runs(AddRuns {
-            at: InstanceKey::new(hub, request.name),
+            at: InstanceKey::new(hub, name),
             runs,
-            overlap: request.overlap,
+            overlap: overlap.map(Into::into),
         })
         .await
     }
@@ -211,31 +207,32 @@ impl Api {
     pub(crate) async fn backfill_schedule(
         &self,
         hub: HubId,
-        request: own::BackfillScheduleRequest,
-    ) -> Result<own::AddedRuns, Status> {
-        let runs = self.planned_runs(hub, &request).await?;
-        let own::BackfillScheduleRequest { name, at_once, .. } = request;
-        let overlap = Some(if at_once { Overlap::Allow } else { Overlap::Wait }.into());
+        name: String,
+        request: &BackfillRequest,
+    ) -> Result<AddedRuns, Status> {
+        let runs = self.planned_runs(hub, &name, request).await?;
+        let overlap = Some(if request.at_once { Overlap::Allow } else { Overlap::Wait }.into());
         let planned = runs.len() as u32;
         let runs = self.without_existing(hub, &name, runs).await?;
         let added =
             self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await?;
         let existing = planned - added.started - added.waiting - added.skipped;
-        Ok(own::AddedRuns { existing, ..added })
+        Ok(AddedRuns { existing, ..added })
     }
 
     /// Returns a run for each planned time in the period of a backfill.
     pub(super) async fn planned_runs(
         &self,
         hub: HubId,
-        request: &own::BackfillScheduleRequest,
+        name: &str,
+        request: &BackfillRequest,
     ) -> Result<Vec<PlannedRun>, Status> {
-        let own::BackfillScheduleRequest { ref name, from, to, at_once } = *request;
+        let (from, to) = (request.from.0, request.to.unwrap_or_else(Time::now).0);
         if from > to || to > self.now().saturating_add(SECOND) {
             return Err(Status::invalid_argument("to: must be between the time `from` and now"));
         }
         let spec = self.get_schedule(hub, name).await?.spec.unwrap_or_default();
-        let most = match at_once {
+        let most = match request.at_once {
             true => WAITING_RUNS_MAX.min(BACKFILL_BYTES / spec.encoded_len().max(1)),
             false => WAITING_RUNS_MAX,
         };
@@ -265,27 +262,19 @@ impl Api {
         Ok(runs)
     }
 
-    async fn add_runs(&self, command: AddRuns) -> Result<own::AddedRuns, Status> {
+    async fn add_runs(&self, command: AddRuns) -> Result<AddedRuns, Status> {
         let InstanceKey { hub, instance: name } = command.at.clone();
-        let instance_id =
-            command.runs.first().map(|run| run.instance_id(&name)).unwrap_or_default();
+        let instance_id = command.runs.first().map(|run| run.instance_id(&name));
         match self
             .change_schedule(hub, &name, Command::AddRuns(command), "runs added to the schedule")
             .await?
         {
             Reply::Runs { started, waiting, skipped } => {
-                Ok(own::AddedRuns { started, waiting, skipped, instance_id, existing: 0 })
+                Ok(AddedRuns { started, waiting, skipped, instance_id, existing: 0 })
             }
             other => Err(Status::internal(format!("unexpected reply: {other:?}"))),
         }
     }
-}
-
-fn check_overlap(overlap: Option<i32>) -> Result<(), String> {
-    let known = Overlap::try_from(overlap.unwrap_or(0));
-    known
-        .map(drop)
-        .map_err(|_| "overlap: is unknown; use skip, wait, allow or terminate".to_owned())
 }
 
 /// Keeps a long name out of the log and out of error messages. No schedule has such a name.

@@ -70,18 +70,22 @@ impl Overlap {
         [Overlap::Skip, Overlap::Wait, Overlap::Allow, Overlap::Terminate];
 
     pub(crate) fn name(self) -> &'static str {
-        own::Overlap::ALL[self as usize].name()
+        self.stored().name()
+    }
+
+    fn stored(self) -> own::Overlap {
+        own::Overlap::ALL[self as usize]
     }
 }
 
 /// A schedule that the server runs.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ServerSchedule {
     pub(crate) name: String,
     pub(crate) settings: ScheduleSettings,
     pub(crate) is_paused: bool,
-    #[serde(skip)]
+    /// Changes when a user changes the schedule.
     pub(crate) revision: u64,
     pub(crate) created_at: Time,
     /// The next five planned times, without jitter. A list has only the first one.
@@ -103,7 +107,7 @@ pub(crate) struct ServerSchedule {
 }
 
 /// Planned times in a row that got no run, or whose runs still wait. A gap is long if it leaves the schedule without a new run for 15 minutes.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ScheduleGap {
     /// Number of the times at which the previous run had not ended.
@@ -120,8 +124,7 @@ pub(crate) struct ScheduleGap {
     pub(crate) is_open: bool,
     /// The run that had not ended. Null if no time was skipped and no run waits.
     pub(crate) blocking_instance_id: Option<String>,
-    /// For example, `skipped 2 runs`.
-    #[serde(skip)]
+    /// The same for people, such as `skipped 2 runs`.
     pub(crate) summary: String,
 }
 
@@ -149,6 +152,14 @@ pub(crate) struct SchedulePreview {
 }
 
 impl ScheduleSettings {
+    /// An answer names the default zone and the default time for catching up. Without them, the settings are as they were sent.
+    pub(crate) fn without_defaults(mut self) -> ScheduleSettings {
+        let defaults = own::ScheduleSpec::default();
+        self.zone.take_if(|zone| zone == defaults.zone_name());
+        self.catch_up_seconds.take_if(|seconds| *seconds == defaults.catch_up());
+        self
+    }
+
     pub(crate) fn preview(&self) -> Result<SchedulePreview, String> {
         let (spec, now) = (cron::normalize(self.clone().into())?, Time::now().0);
         let calendar = Calendar::new(&spec)?;
@@ -163,7 +174,7 @@ impl ScheduleSettings {
 }
 
 /// A run of a schedule.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ScheduleRun {
     pub(crate) instance_id: String,
@@ -186,15 +197,8 @@ pub(crate) struct BackfillRequest {
     pub(crate) at_once: bool,
 }
 
-impl BackfillRequest {
-    fn of(&self, name: String) -> own::BackfillScheduleRequest {
-        let (from, to) = (self.from.0, self.to.unwrap_or_else(Time::now).0);
-        own::BackfillScheduleRequest { name, from, to, at_once: self.at_once }
-    }
-}
-
 /// The numbers of runs that a trigger or a backfill has started, queued or skipped.
-#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AddedRuns {
     pub(crate) started: u32,
@@ -213,6 +217,8 @@ pub(crate) enum ServerScheduleChange {
     Put {
         settings: Box<ScheduleSettings>,
         revision: Option<u64>,
+        /// An existing schedule keeps its state.
+        is_paused: bool,
     },
     Pause,
     Resume,
@@ -227,11 +233,8 @@ impl HubView {
         page: &str,
         limit: usize,
     ) -> Result<Items<ServerSchedule>, Status> {
-        let request = own::ListSchedulesRequest { after: page.to_owned(), page_size: limit as i32 };
-        let page = self.api.list_schedules(self.id, request).await?;
-        let items =
-            page.schedules.into_iter().map(|schedule| self.describe_schedule(schedule)).collect();
-        Ok(Items { items, next: Some(page.next_after).filter(|next| !next.is_empty()) })
+        let Items { items, next } = self.api.list_schedules(self.id, page, limit).await?;
+        Ok(Items { items: items.into_iter().map(|it| self.describe_schedule(it)).collect(), next })
     }
 
     pub(crate) async fn server_schedule(&self, name: &str) -> Result<ServerSchedule, Status> {
@@ -244,7 +247,7 @@ impl HubView {
         name: &str,
         request: &BackfillRequest,
     ) -> Result<usize, Status> {
-        let runs = self.api.planned_runs(self.id, &request.of(name.to_owned())).await?;
+        let runs = self.api.planned_runs(self.id, name, request).await?;
         Ok(self.api.without_existing(self.id, name, runs).await?.len())
     }
 
@@ -300,41 +303,30 @@ impl Api {
         name: String,
         change: ServerScheduleChange,
     ) -> Result<AddedRuns, Status> {
-        let mut runs = own::AddedRuns::default();
         match change {
-            ServerScheduleChange::Put { mut settings, revision } => {
+            ServerScheduleChange::Put { mut settings, revision, is_paused } => {
                 if settings.overlap.is_none() {
                     let stored = unless_missing(hub.server_schedule(&name).await)?;
                     settings.overlap = stored.and_then(|it| it.settings.overlap);
                 }
                 let spec = Some((*settings).into());
-                let request = own::PutScheduleRequest { name, spec, revision, is_paused: false };
-                self.put_schedule(hub.id, request).await?;
+                self.put_schedule(
+                    hub.id,
+                    own::PutScheduleRequest { name, spec, revision, is_paused },
+                )
+                .await?;
             }
-            ServerScheduleChange::Pause => {
-                self.pause_schedule(hub.id, &name, true).await?;
-            }
-            ServerScheduleChange::Resume => {
-                self.pause_schedule(hub.id, &name, false).await?;
-            }
+            ServerScheduleChange::Pause => self.pause_schedule(hub.id, &name, true).await?,
+            ServerScheduleChange::Resume => self.pause_schedule(hub.id, &name, false).await?,
             ServerScheduleChange::Delete => self.delete_schedule(hub.id, &name).await?,
             ServerScheduleChange::Trigger(overlap) => {
-                let overlap = overlap.map(|overlap| overlap as i32);
-                let request = own::TriggerScheduleRequest { name, overlap };
-                runs = self.trigger_schedule(hub.id, request).await?;
+                return self.trigger_schedule(hub.id, name, overlap.map(Overlap::stored)).await;
             }
             ServerScheduleChange::Backfill(request) => {
-                runs = self.backfill_schedule(hub.id, request.of(name)).await?;
+                return self.backfill_schedule(hub.id, name, &request).await;
             }
         }
-        let own::AddedRuns { started, waiting, skipped, existing, instance_id } = runs;
-        Ok(AddedRuns {
-            started,
-            waiting,
-            skipped,
-            existing,
-            instance_id: Some(instance_id).filter(|id| !id.is_empty()),
-        })
+        Ok(AddedRuns::default())
     }
 }
 

@@ -1,128 +1,120 @@
 //! The list of connected workers, and the work that none of them accepts, for operators.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
-use durahub_proto::own;
-use durahub_proto::peer::{ConnectedWorker, WorkerReport};
+use durahub_proto::peer::{ConnectedWorker, UnclaimedItems, WorkerReport};
 use prost::Message as _;
-use tonic::{Response, Status};
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::{Api, SEND_LIMIT};
-use crate::engine::HubId;
-use crate::engine::time::timestamp;
+use crate::api::model::{
+    HubView, ItemKind, Slots, Time, UnclaimedName, Work, Worker, excerpt, similar_name,
+};
 
-/// Maximum size of the worker list in a response, in bytes. The rest of the response lists work that no worker accepts.
-const WORKERS_BYTES: usize = SEND_LIMIT / 2;
+/// Maximum size of the listed workers, in bytes.
+const WORKERS_BYTES: usize = 2 << 20;
 /// Maximum number of entries in the list of work that no worker accepts.
 const UNCLAIMED_MAX: usize = 200;
+/// Number of these entries for which the node looks for a similar name.
+const SUGGESTIONS_MAX: usize = 10;
 
-impl Api {
-    /// Returns the workers of a task hub at all nodes, and the waiting work that no connected worker accepts.
-    pub(crate) async fn list_workers(
-        &self,
-        hub: HubId,
-        reservation: &RequestReservation,
-    ) -> Result<Response<own::ListWorkersResponse>, Status> {
-        let reserved = self.reserve_response(reservation).await?;
-        // A freeze waits for this number, and a new leader first reports none of its leases.
-        let is_complete = !self.is_frozen(hub) || self.count_work_items(hub).await.is_ok();
-        let reports = self.0.dispatch.leaders().worker_reports(hub, Default::default()).await;
-        let mut response = merge(reports);
-        if !is_complete {
-            response.running_items = None;
-        }
-        Ok(reserved.respond(response))
+impl HubView {
+    pub(crate) async fn work(&self) -> Work {
+        // A freeze waits for the number of running items, and a new leader first reports none of its leases.
+        let is_complete =
+            !self.api.is_frozen(self.id) || self.api.count_work_items(self.id).await.is_ok();
+        let work =
+            merge(&self.api.0.dispatch.leaders().worker_reports(self.id, Default::default()).await);
+        Work { running_items: work.running_items.filter(|_| is_complete), ..work }
     }
 }
 
 /// Merges the reports of all nodes. The leaders on several nodes can send work to the same worker.
-pub(crate) fn merge(reports: Vec<(u64, Option<WorkerReport>)>) -> own::ListWorkersResponse {
-    let mut response = own::ListWorkersResponse::default();
+pub(super) fn merge(reports: &[(u64, Option<WorkerReport>)]) -> Work {
+    let mut work = Work::default();
     let (mut workers, mut unclaimed) = (Vec::new(), Vec::new());
     let mut leased: HashMap<(u64, u64), [u32; 3]> = HashMap::new();
     let mut silent = HashSet::new();
     for (node, report) in reports {
         let Some(report) = report else {
-            response.missing_nodes.push(node);
+            work.missing_nodes.push(*node);
             continue;
         };
-        *response.running_items.get_or_insert(0) +=
+        *work.running_items.get_or_insert(0) +=
             report.queues.iter().map(|it| it.leased).sum::<u64>();
-        workers.extend(report.workers.into_iter().map(|worker| (node, worker)));
-        for load in report.loads {
+        workers.extend(report.workers.iter().map(|worker| (*node, worker)));
+        for load in &report.loads {
             silent.extend(load.is_silent.then_some((load.run, load.stream)));
             let sum = leased.entry((load.run, load.stream)).or_default();
-            sum.iter_mut().zip(load.leased).for_each(|(sum, count)| *sum += count);
+            sum.iter_mut().zip(&load.leased).for_each(|(sum, count)| *sum += count);
         }
-        unclaimed.extend(report.unclaimed);
+        unclaimed.extend(&report.unclaimed);
     }
-    workers.sort_by(|(_, a), (_, b)| (&a.name, &a.address).cmp(&(&b.name, &b.address)));
+    workers.sort_by_key(|(_, worker)| (&worker.name, &worker.address));
     let mut bytes = 0;
     for (node, worker) in workers {
+        bytes += worker.encoded_len();
+        if bytes > WORKERS_BYTES {
+            work.omitted_workers += 1;
+            continue;
+        }
         let used = leased.get(&(worker.run, worker.stream)).copied().unwrap_or_default();
         let is_silent = silent.contains(&(worker.run, worker.stream));
-        let worker = worker_response(node, worker, used, is_silent);
-        bytes += worker.encoded_len();
-        if bytes <= WORKERS_BYTES {
-            response.workers.push(worker);
-        } else {
-            response.omitted_workers += 1;
-        }
+        work.workers.push(describe(node, worker, used, is_silent));
     }
-    // Several leaders can have work with the same name.
-    let mut groups: HashMap<_, (u64, i64)> = HashMap::new();
-    for group in unclaimed {
-        let key = (group.kind, group.name, group.version);
-        let (waiting, since) = groups.entry(key).or_insert((0, group.since));
-        (*waiting, *since) = (*waiting + group.waiting, group.since.min(*since));
-    }
-    let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by(|(a, (_, a_since)), (b, (_, b_since))| (a_since, a).cmp(&(b_since, b)));
-    let groups = groups.into_iter().take(UNCLAIMED_MAX);
-    response.unclaimed = groups
-        .map(|((kind, name, version), (waiting, since))| own::UnclaimedWork {
-            kind: kind.try_into().unwrap_or_default(),
-            name,
-            version,
-            waiting,
-            since: Some(timestamp(since)),
-        })
-        .collect();
-    response
+    Work { unclaimed: merge_unclaimed(unclaimed, &work.workers), ..work }
 }
 
-fn worker_response(
-    node: u64,
-    worker: ConnectedWorker,
-    used: [u32; 3],
-    is_silent: bool,
-) -> own::Worker {
-    let slots = |kind: usize| {
-        Some(own::Slots {
-            used: used[kind],
-            total: worker.capacity.get(kind).copied().unwrap_or_default(),
-            is_filtered: worker.accepted.get(kind).is_some_and(|it| !it.all),
-            names: worker.accepted.get(kind).map_or_else(Vec::new, |it| it.names.clone()),
-        })
+fn describe(node: u64, worker: &ConnectedWorker, used: [u32; 3], is_silent: bool) -> Worker {
+    let slots = |kind: usize| Slots {
+        used: used[kind],
+        total: worker.capacity.get(kind).copied().unwrap_or_default(),
+        names: worker.accepted.get(kind).filter(|it| !it.all).map(|it| it.names.clone()),
     };
-    own::Worker {
-        orchestrators: slots(0),
-        activities: slots(1),
-        entities: slots(2),
+    Worker {
+        name: excerpt(if worker.name.is_empty() { &worker.address } else { &worker.name })
+            .to_owned(),
+        address: worker.address.clone(),
+        sdk: excerpt(&worker.sdk).to_owned(),
+        identity: worker.identity.clone(),
         node,
         is_silent,
-        connected: Some(timestamp(worker.connected)),
-        name: worker.name,
-        address: worker.address,
-        sdk: worker.sdk,
-        identity: worker.identity,
+        connected_at: Time(worker.connected),
+        slots: ItemKind::ALL.map(|kind| (kind, slots(kind as usize))).into(),
     }
+}
+
+/// Several leaders can have work with the same name. The oldest work comes first.
+fn merge_unclaimed(mut parts: Vec<&UnclaimedItems>, workers: &[Worker]) -> Vec<UnclaimedName> {
+    parts.sort_by_key(|it| (it.since, it.kind, &it.name, &it.version));
+    let mut waiting = HashMap::<_, u64>::new();
+    for part in &parts {
+        *waiting.entry((part.kind, &part.name, &part.version)).or_default() += part.waiting;
+    }
+    let oldest = parts
+        .iter()
+        .filter_map(|it| Some((it, waiting.remove(&(it.kind, &it.name, &it.version))?)));
+    let describe = |(index, (oldest, waiting)): (usize, (&&UnclaimedItems, u64))| {
+        let kind = ItemKind::from_number(oldest.kind);
+        let accepted =
+            workers.iter().filter_map(|worker| worker.slots[&kind].names.as_ref()).flatten();
+        UnclaimedName {
+            kind,
+            similar_name: (index < SUGGESTIONS_MAX)
+                .then(|| similar_name(&oldest.name, BTreeSet::from_iter(accepted)))
+                .flatten(),
+            name: if oldest.written_name.is_empty() { &oldest.name } else { &oldest.written_name }
+                .clone(),
+            version: oldest.version.clone(),
+            waiting,
+            since: Time(oldest.since),
+            instance_id: oldest.instance.clone(),
+        }
+    };
+    oldest.take(UNCLAIMED_MAX).enumerate().map(describe).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use durahub_proto::peer::{StreamLoad, UnclaimedItems};
+    use durahub_proto::peer::StreamLoad;
 
     use super::*;
 
@@ -160,14 +152,13 @@ mod tests {
             unclaimed: vec![work(4, 1_000_000_000)],
             ..Default::default()
         };
-        let merged = merge(vec![(1, Some(first)), (2, Some(second)), (3, None)]);
+        let merged = merge(&[(1, Some(first)), (2, Some(second)), (3, None)]);
         let names: Vec<_> = merged.workers.iter().map(|it| (it.name.as_str(), it.node)).collect();
         assert_eq!(names, [("a", 1), ("b", 1)]);
-        let b = merged.workers[1].clone();
-        let slots = [b.orchestrators, b.activities, b.entities].map(Option::unwrap_or_default);
-        assert_eq!(slots.map(|slots| (slots.used, slots.total)), [(2, 10), (2, 20), (4, 30)]);
+        let slots = merged.workers[1].slots.values().map(|it| (it.used, it.total));
+        assert_eq!(Vec::from_iter(slots), [(2, 10), (2, 20), (4, 30)]);
         assert_eq!(merged.missing_nodes, [3]);
         assert_eq!((merged.unclaimed.len(), merged.unclaimed[0].waiting), (1, 7));
-        assert_eq!(merged.unclaimed[0].since.map(|time| time.seconds), Some(1));
+        assert_eq!(merged.unclaimed[0].since, Time(1_000_000_000));
     }
 }

@@ -5,22 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use durahub_proto::{own, peer};
+use durahub_proto::peer;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::list::merge;
-use crate::api::model::{HubView, Instance, MINUTE, Point, Time, excerpt, similar_name};
+use crate::api::model::{HubView, Instance, MINUTE, Point, Time};
 use crate::dispatch::filter_advice;
 use crate::dispatch::requests::worker_reports::NAMES_MAX;
 use crate::policy::refusals::refused_kind;
 
 /// Time for which all pages share one report.
 const LIFETIME: Duration = Duration::from_millis(250);
-
-/// Number of names without a worker for which the node looks for a similar name.
-const SUGGESTIONS_MAX: usize = 10;
 
 /// Kind of a work item.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,8 +46,25 @@ impl ItemKind {
     }
 }
 
+/// The workers of a task hub, and the work for them.
+#[derive(Default, Deserialize, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Work {
+    /// In the order of their names.
+    pub(crate) workers: Vec<Worker>,
+    /// Number of further workers, which the answer has no room for.
+    pub(crate) omitted_workers: u32,
+    /// The oldest work comes first.
+    pub(crate) unclaimed: Vec<UnclaimedName>,
+    /// Number of work items that wait for the result of a worker, even of one that has disconnected. In a frozen task hub, it is
+    /// null while a leader does not know all its work.
+    pub(crate) running_items: Option<u64>,
+    /// Nodes that have not answered. The answer lacks their workers and their work.
+    pub(crate) missing_nodes: Vec<u64>,
+}
+
 /// A connected worker.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Worker {
     /// The name that the worker has chosen, or its address.
@@ -68,7 +82,7 @@ pub(crate) struct Worker {
 }
 
 /// The work items of one kind that a worker accepts.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Slots {
     pub(crate) used: u32,
@@ -104,7 +118,7 @@ pub(crate) struct Backlog {
 }
 
 /// Waiting work items that no connected worker accepts.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct UnclaimedName {
     pub(crate) kind: ItemKind,
@@ -188,9 +202,9 @@ impl HubView {
     pub(crate) async fn read_report(&self) -> HubReport {
         let request = peer::WorkersOf { period: MINUTE, from: Time::now().0 - 5 * MINUTE };
         let answers = self.api.0.dispatch.leaders().worker_reports(self.id, request).await;
-        let list = merge(answers.clone());
+        let Work { workers, unclaimed, missing_nodes, .. } = merge(&answers);
         let reports: Vec<_> = answers.into_iter().filter_map(|(_, report)| report).collect();
-        let workers: Vec<_> = list.workers.into_iter().map(worker).collect();
+
         let mut rejected: Vec<_> =
             reports.iter().flat_map(|it| &it.node).flat_map(|it| it.rejected.clone()).collect();
         rejected.sort_by_key(|client| Reverse(client.time));
@@ -202,40 +216,22 @@ impl HubView {
             workers.iter().flat_map(|it| it.slots.values()).flat_map(|it| &it.names).flatten();
         let known_names: BTreeSet<_> = (reports.iter().flat_map(|it| &it.recent_names))
             .chain(accepted)
-            .chain(list.unclaimed.iter().map(|it| &it.name))
             .cloned()
+            .chain(unclaimed.iter().map(|it| it.name.to_lowercase()))
             .collect();
         HubReport {
             limited,
             known_names: known_names.into_iter().collect(),
             backlog: ItemKind::ALL.map(|kind| backlog(kind, &reports, &workers)),
-            unclaimed: unclaimed(list.unclaimed, &reports, &workers),
+            unclaimed,
             refused: refused(&reports),
             overdue: overdue(&reports),
             harmful: harmful(&reports),
             last_five_minutes: Point::sum(request.from, reports.iter().flat_map(|it| &it.samples)),
-            missing_nodes: list.missing_nodes,
+            missing_nodes,
             rejected,
             workers,
         }
-    }
-}
-
-fn worker(worker: own::Worker) -> Worker {
-    let slots = [worker.orchestrators, worker.activities, worker.entities].map(|slots| {
-        let own::Slots { used, total, is_filtered, names } = slots.unwrap_or_default();
-        Slots { used, total, names: is_filtered.then_some(names) }
-    });
-    Worker {
-        name: excerpt(if worker.name.is_empty() { &worker.address } else { &worker.name })
-            .to_owned(),
-        address: worker.address,
-        sdk: excerpt(&worker.sdk).to_owned(),
-        identity: worker.identity,
-        node: worker.node,
-        is_silent: worker.is_silent,
-        connected_at: worker.connected.unwrap_or_default().into(),
-        slots: ItemKind::ALL.into_iter().zip(slots).collect(),
     }
 }
 
@@ -251,35 +247,6 @@ fn backlog(kind: ItemKind, reports: &[peer::WorkerReport], workers: &[Worker]) -
         slots_used: slots().map(|slots| u64::from(slots.used)).sum(),
         slots_total: usable.map(|slots| u64::from(slots.total)).sum(),
     }
-}
-
-fn unclaimed(
-    merged: Vec<own::UnclaimedWork>,
-    reports: &[peer::WorkerReport],
-    workers: &[Worker],
-) -> Vec<UnclaimedName> {
-    let describe = |(index, work): (usize, own::UnclaimedWork)| {
-        let kind = ItemKind::from_number(work.kind as u32);
-        let parts = reports.iter().flat_map(|report| &report.unclaimed);
-        let parts = parts.filter(|it| {
-            (it.kind, &it.name, &it.version) == (kind as u32, &work.name, &work.version)
-        });
-        let oldest = parts.min_by_key(|part| part.since).cloned().unwrap_or_default();
-        let accepted =
-            workers.iter().filter_map(|worker| worker.slots[&kind].names.as_ref()).flatten();
-        UnclaimedName {
-            kind,
-            similar_name: (index < SUGGESTIONS_MAX)
-                .then(|| similar_name(&work.name, BTreeSet::from_iter(accepted)))
-                .flatten(),
-            name: if oldest.written_name.is_empty() { work.name } else { oldest.written_name },
-            version: work.version,
-            waiting: work.waiting,
-            since: Time(oldest.since),
-            instance_id: oldest.instance,
-        }
-    };
-    merged.into_iter().enumerate().map(describe).collect()
 }
 
 fn overdue(reports: &[peer::WorkerReport]) -> Vec<peer::OverdueActivities> {

@@ -4,23 +4,23 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
-use durahub_proto::own::handler_service_client::HandlerServiceClient;
-use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::{self, Instance};
 use durahub_proto::{ErrorReason, Text, wire};
+use serde::Serialize;
 use serde_json::json;
 use tonic::{Code, Status};
 
+use super::read::{ORCHESTRATIONS, read_instance};
 use super::{Input, StartArgs, StatusName, Until, read, statuses};
 use crate::api::actions::{
     CancelOptions, LATE_STOP_NOTE, NoEffect, RestartOptions, ResumeOptions, SuspendOptions,
-    TerminateOptions, no_effect, no_effect_with,
+    TerminateOptions, no_effect_with,
 };
-use crate::api::model::{Action, Ending};
-use crate::cli::connect::{Connection, MAX_MESSAGE, Output, Rpc, ServerArgs, durable_task_client};
+use crate::api::changes::WaivedHandler;
+use crate::api::model::{Action, Instance};
+use crate::cli::connect::{MAX_MESSAGE, Output, Rpc, ServerArgs};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::output;
+use crate::cli::rest::{Rest, RestCall};
+use crate::cli::{json, output};
 use crate::input::{file, payload};
 
 /// The rest of a message is for the other fields of the request.
@@ -58,17 +58,8 @@ impl Input {
     }
 }
 
-/// Says why an action would not change an instance.
-pub(super) fn effect_on(action: Action, instance: &Instance) -> Option<NoEffect> {
-    no_effect(action, wire::OrchestrationStatus::try_from(instance.status).ok()?.into())
-}
-
-pub(super) async fn start(
-    connection: Connection,
-    server: &ServerArgs,
-    args: StartArgs,
-) -> anyhow::Result<()> {
-    let (mut rpc, output) = (durable_task_client(connection.clone()), server.output);
+pub(super) async fn start(rest: &Rest, server: &ServerArgs, args: StartArgs) -> anyhow::Result<()> {
+    let (mut rpc, output) = (rest.rpc(), server.output);
     let StartArgs { name, id, input, version_name, at, tags, mut replace, watch } = args;
     let may_replace = !replace.is_empty();
     if replace.iter().any(|status| status.is_active()) {
@@ -98,7 +89,7 @@ pub(super) async fn start(
         answer => answer.map_err(Failure::from)?.into_inner().instance_id,
     };
     if watch.watch {
-        return read::watch(connection, output, &id, Until::End, true, watch.timeout).await;
+        return read::watch(rest, output, &id, Until::End, true, watch.timeout).await;
     }
     print_id(output, &id)
 }
@@ -116,16 +107,8 @@ async fn accept_existing(
     };
     let text = |text: &Option<Text>| text.clone().map(String::from).unwrap_or_default();
     let wanted = (&request.name, text(&request.version), text(&request.input), &request.tags);
-    let status = output::status_name(old.status());
-    if is_idempotent
-        && wanted
-            == (
-                &old.name,
-                old.version.unwrap_or_default(),
-                old.input.unwrap_or_default(),
-                &old.tags,
-            )
-    {
+    let status = output::status_name(old.orchestration_status().into());
+    if is_idempotent && wanted == (&old.name, text(&old.version), text(&old.input), &old.tags) {
         return Failure::new(
             Reason::Unchanged,
             format!("nothing has changed: instance {id} exists"),
@@ -149,27 +132,21 @@ fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
 
 /// One instance that a command changes.
 pub(super) struct Target {
-    pub(super) connection: Connection,
-    pub(super) rpc: Rpc,
+    pub(super) rest: Rest,
     pub(super) output: Output,
     pub(super) id: String,
     pub(super) is_idempotent: bool,
 }
 
 impl Target {
+    fn call(&self, action: Action, options: impl Serialize) -> RestCall {
+        self.rest.post(&[ORCHESTRATIONS, &self.id, action.name()]).body(options)
+    }
+
     pub(super) async fn cancel(self, options: CancelOptions) -> anyhow::Result<()> {
-        let request = options.into_wire(self.id.clone());
-        let answer = InstanceControlServiceClient::new(self.connection.clone())
-            .cancel_instance(request)
-            .await;
-        let answer = answer.map(tonic::Response::into_inner).map_err(|status| {
-            let mut failure = Failure::from(status);
-            if failure.error_reason == Some(ErrorReason::InstanceEnded) {
-                failure.reason = Reason::Unchanged;
-            }
-            failure
-        })?;
-        if answer.was_over {
+        let response =
+            self.call(Action::Cancel, options).send().await.map_err(Failure::unchanged_if_ended)?;
+        if response.no_effect.is_some() {
             let text = format!(
                 "nothing has changed: instance {} was already cancelled",
                 output::escape_controls(&self.id)
@@ -179,115 +156,76 @@ impl Target {
                 .unless(self.is_idempotent)?;
             return self.print_done("was cancelled");
         }
-        answer.warnings.iter().for_each(|warning| output::note(warning));
+        response.warnings.iter().for_each(|warning| output::note(warning));
         self.print_done("cancellation requested")
     }
 
-    pub(super) async fn terminate(mut self, options: TerminateOptions) -> anyhow::Result<()> {
-        let TerminateOptions { recursive, no_handler, .. } = options;
-        let request = options.into_wire(self.id.clone());
-        let question = own::GetWaitingReasonsRequest {
-            instance_id: self.id.clone(),
-            checks_descendants: true,
-        };
-        let has_ended = read::has_ended(&read::get_state(&mut self.rpc, &self.id, false).await?);
-        let notes = match InstanceServiceClient::new(self.connection.clone())
-            .get_waiting_reasons(question)
-            .await
-        {
-            Err(status) if recursive && has_ended => {
-                return Err(Failure::from(status).into());
-            }
-            answer => answer.map(tonic::Response::into_inner).unwrap_or_default(),
-        };
-        if notes.stores_termination {
-            self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
-            output::note(LATE_STOP_NOTE);
-            return self.print_done("termination stored");
+    /// Even after the end of the instance, a termination can stop its descendants or its repairs. Only the server knows that.
+    pub(super) async fn terminate(self, options: TerminateOptions) -> anyhow::Result<()> {
+        let before = read_instance(&self.rest, &self.id, false).await?;
+        let has_unawaited = before.ending.as_ref().is_some_and(|it| it.has_unawaited_activities);
+        let response = self.call(Action::Terminate, options).send().await?;
+        if response.no_effect.is_some() {
+            self.needs(Action::Terminate).await?;
+            return self.print_done(if before.status.has_ended() {
+                "has ended"
+            } else {
+                "is being undone"
+            });
         }
-        if recursive && notes.has_running_descendant {
-            self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
-            return self.print_done("has ended; termination of its descendants requested");
-        }
-        if !self.needs(Action::Terminate).await? {
-            return self.print_done(if has_ended { "has ended" } else { "is being undone" });
-        }
-        self.rpc.terminate_instance(request).await.map_err(Failure::from)?;
-        if !no_handler {
-            notes.termination_notes.iter().for_each(|note| output::note(note));
-        }
-        self.print_done(if has_ended {
-            "has ended; its unawaited activities are dropped"
-        } else {
-            "termination requested"
+        response.warnings.iter().for_each(|warning| output::note(warning));
+        self.print_done(match before.status.has_ended() {
+            _ if response.warnings.iter().any(|it| it == LATE_STOP_NOTE) => "termination stored",
+            false => "termination requested",
+            true if has_unawaited => "has ended; its unawaited activities are dropped",
+            true => "has ended; termination of its descendants requested",
         })
     }
 
-    pub(super) async fn suspend(mut self, options: SuspendOptions) -> anyhow::Result<()> {
+    pub(super) async fn suspend(self, options: SuspendOptions) -> anyhow::Result<()> {
         if !self.needs(Action::Suspend).await? {
             return self.print_done("is suspended");
         }
-        let request = options.into_wire(self.id.clone());
-        self.rpc.suspend_instance(request).await.map_err(Failure::from)?;
-        let question =
-            own::GetWaitingReasonsRequest { instance_id: self.id.clone(), ..Default::default() };
-        let answer =
-            InstanceServiceClient::new(self.connection.clone()).get_waiting_reasons(question).await;
-        // The suspension has worked, so a missing note is no error.
-        let notes = answer.map(|it| it.into_inner().suspension_notes).unwrap_or_default();
-        notes.iter().for_each(|note| output::note(note));
+        self.call(Action::Suspend, options).run().await?;
         self.print_done("suspension requested")
     }
 
-    pub(super) async fn resume(mut self, options: ResumeOptions) -> anyhow::Result<()> {
+    pub(super) async fn resume(self, options: ResumeOptions) -> anyhow::Result<()> {
         if !self.needs(Action::Resume).await? {
             return self.print_done("is not suspended");
         }
-        self.ending().await.resume_warning().inspect(|warning| output::note(warning));
-        let request = options.into_wire(self.id.clone());
-        self.rpc.resume_instance(request).await.map_err(Failure::from)?;
+        self.call(Action::Resume, options).run().await?;
         self.print_done("resumption requested")
     }
 
-    pub(super) async fn restart(mut self, options: RestartOptions) -> anyhow::Result<()> {
-        let request = options.into_wire(self.id);
-        let answer = self.rpc.restart_instance(request).await.map_err(Failure::from)?;
-        print_id(self.output, &answer.into_inner().instance_id)
+    pub(super) async fn restart(self, options: RestartOptions) -> anyhow::Result<()> {
+        let answer = self.rest.rpc().restart_instance(options.into_wire(self.id)).await;
+        print_id(self.output, &answer.map_err(Failure::from)?.into_inner().instance_id)
     }
 
     pub(super) async fn waive(self) -> anyhow::Result<()> {
-        let request = own::WaiveHandlerRequest { instance_id: self.id.clone() };
-        let answer =
-            HandlerServiceClient::new(self.connection.clone()).waive_handler(request).await;
-        let own::WaiveHandlerResponse { handler_id, was_waived, warnings } =
-            answer.map_err(Failure::from)?.into_inner();
-        warnings.iter().for_each(|warning| output::note(warning));
-        if was_waived {
-            let handler = output::escape_controls(&handler_id);
-            let text = format!("nothing has changed: the handler {handler} is already waived");
-            Failure::new(Reason::Unchanged, text).unless(self.is_idempotent)?;
+        let response =
+            self.rest.post(&[ORCHESTRATIONS, &self.id, "waive"]).with("result", true).run().await?;
+        if let Some(text) = response.no_effect {
+            Failure::new(Reason::Unchanged, output::escape_controls(&text))
+                .unless(self.is_idempotent)?;
         }
-        Target { id: handler_id, ..self }.print_done("waived")
-    }
-
-    async fn ending(&self) -> Ending {
-        read::ending_of(self.connection.clone(), &self.id).await
+        let WaivedHandler { instance_id: id } = json::decode(&response.body)?;
+        Target { id, ..self }.print_done("waived")
     }
 
     /// Whether the instance needs the action. If not, this is an error, unless `--idempotent` accepts its state.
-    pub(super) async fn needs(&mut self, action: Action) -> Result<bool, Failure> {
-        let status = read::get_state(&mut self.rpc, &self.id, false).await?.status;
-        let Ok(status) = wire::OrchestrationStatus::try_from(status) else { return Ok(true) };
-        match no_effect_with(action, status.into(), &self.ending().await) {
+    async fn needs(&self, action: Action) -> Result<bool, Failure> {
+        let Instance { status, ending, .. } = read_instance(&self.rest, &self.id, false).await?;
+        match no_effect_with(action, status, &ending.unwrap_or_default()) {
             None => Ok(true),
             Some(NoEffect { is_wanted_state: true, .. }) if self.is_idempotent => Ok(false),
             Some(NoEffect { reason, error_reason, .. }) => {
-                let id = output::escape_controls(&self.id);
-                Err(Failure::new(
-                    Reason::Unchanged,
-                    format!("nothing has changed: instance {id} {reason}"),
-                )
-                .because(error_reason))
+                let text = format!(
+                    "nothing has changed: instance {} {reason}",
+                    output::escape_controls(&self.id)
+                );
+                Err(Failure::new(Reason::Unchanged, text).because(error_reason))
             }
         }
     }

@@ -12,6 +12,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 
 use super::read;
+use crate::api::model::{InstanceStatus, Time};
 use crate::cli::connect::{MAX_MESSAGE, Output, Rpc};
 use crate::cli::failure::Failure;
 use crate::cli::output;
@@ -64,8 +65,9 @@ pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> any
     loop {
         // The server returns an empty history for an unknown instance (R2.93). The user probably mistyped the id.
         let state = read::get_state(&mut rpc, &args.id, false).await?;
-        if args.follow && execution != state.execution_id {
-            (execution, printed) = (state.execution_id.clone(), 0);
+        let current = state.execution_id.clone().map(String::from);
+        if args.follow && execution != current {
+            (execution, printed) = (current, 0);
         }
         let (events, steps) = read_events(&mut rpc, &args.id, execution.clone()).await?;
         let new = events.iter().enumerate().skip(printed);
@@ -93,7 +95,7 @@ pub(super) async fn show(mut rpc: Rpc, output: Output, args: HistoryArgs) -> any
                 output::print_json(&json!({ "instanceId": args.id, "events": events }))?;
             }
         }
-        if !args.follow || read::has_ended(&state) {
+        if !args.follow || InstanceStatus::from(state.orchestration_status()).has_ended() {
             return Ok(());
         }
         printed = events.len();
@@ -155,10 +157,10 @@ fn row(index: usize, step: Option<usize>, event: &Value, max_chars: Option<usize
         let failure = format!("{}: {}", text("errorType"), text("errorMessage"));
         details.push(format!("failure={}", shorten(&failure, max_chars)));
     }
-    let time = event["timestamp"].as_str().and_then(|time| time.parse().ok());
+    let time = event["timestamp"].as_str().and_then(Time::parse);
     [
         (index + 1).to_string(),
-        output::time(time.as_ref()),
+        output::time(time),
         // Only events that an action has caused have an id. The others have the id -1.
         match event["eventId"].as_i64().unwrap_or(0) {
             -1 => "-".to_owned(),

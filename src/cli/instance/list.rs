@@ -1,28 +1,22 @@
 //! `durahub instance list`: lists the instances of a task hub, counts them, or groups them by their errors.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::{Value, json};
 
-use super::read::Reconnect;
-use super::{Filter, StatusName, statuses};
-use crate::api::model::{Count, Failures};
-use crate::cli::connect::{Connection, MAX_MESSAGE, Output};
+use super::{Filter, ORCHESTRATIONS, show};
+use crate::api::model::{Count, Failures, Instance, InstancePage};
+use crate::cli::connect::Output;
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::json;
 use crate::cli::output;
+use crate::cli::reconnect::Reconnect;
+use crate::cli::rest::{PAGE_MAX, Rest};
 use crate::cli::values::{filter_text, parse_tag};
-use crate::clock;
-use crate::engine::time::timestamp;
 use crate::input::duration;
 use crate::input::words::exactly;
 
-/// Maximum number of instances that the command requests in one page.
-const PAGE_MAX: usize = 1000;
 /// With `--watch`, the command reads the list again after this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,49 +71,47 @@ pub(in crate::cli) struct ListArgs {
 }
 
 impl ListArgs {
-    /// All conditions as one filter.
-    fn query(&self) -> String {
+    /// All conditions as one filter. An option with an empty value is no condition.
+    fn query(&self) -> Result<String, Failure> {
+        let tags = BTreeSet::from_iter(&self.tags);
+        if BTreeSet::from_iter(tags.iter().map(|(key, _)| key)).len() < tags.len() {
+            let text = "--tag: an instance has only one value per key; pass each key once";
+            return Err(Failure::new(Reason::Usage, text));
+        }
+        let quoted =
+            |value: &Option<String>| value.as_deref().filter(|it| !it.is_empty()).map(exactly);
         let mut words = self.filter.words();
-        words.extend(self.prefix.iter().map(|prefix| format!("id:{}*", exactly(prefix))));
-        words.extend(self.name.iter().map(|name| format!("name:{}", exactly(name))));
+        words.extend(quoted(&self.prefix).map(|prefix| format!("id:{prefix}*")));
+        words.extend(quoted(&self.name).map(|name| format!("name:{name}")));
+        words.extend(quoted(&self.parent).map(|parent| format!("parent:{parent}")));
         words.extend(
-            self.tags
-                .iter()
-                .map(|(key, value)| format!("tag:{}", exactly(&format!("{key}={value}")))),
+            tags.iter().map(|(key, value)| format!("tag:{}", exactly(&format!("{key}={value}")))),
         );
-        words.extend(self.parent.iter().map(|parent| format!("parent:{}", exactly(parent))));
         words
             .extend(self.idle_for.map(|time| format!("idle:{}", exactly(&duration::format(time)))));
         words.push(filter_text(&self.words));
-        words.join(" ")
+        Ok(words.join(" "))
     }
 }
 
 /// Prints the number of matches, or their errors.
-async fn summarize(connection: Connection, output: Output, args: &ListArgs) -> anyhow::Result<()> {
-    let (mut rpc, query) = (InstanceServiceClient::new(connection), args.query());
+async fn summarize(rest: &Rest, output: Output, args: &ListArgs) -> anyhow::Result<()> {
+    let query = args.query()?;
     // The first match shows whether the filter is valid, and brings its notes.
-    let filter = Some(own::InstanceFilter { query: query.clone(), ..Default::default() });
-    let first = rpc
-        .list_instances(own::ListInstancesRequest { filter, page_size: 1, ..Default::default() })
-        .await;
-    let first = first.map_err(Failure::from)?.into_inner();
+    let first: InstancePage =
+        rest.get(&[ORCHESTRATIONS]).with("q", &query).with("limit", 1).read().await?;
     let (answer, text, is_empty) = if args.count {
         let (mut count, mut page) = (0, Some(String::new()));
         while let Some(token) = page {
-            let part: Count = json::parse(
-                rpc.count_instances(own::CountInstancesRequest {
-                    query: query.clone(),
-                    page: token,
-                })
-                .await,
-            )?;
+            let part: Count =
+                rest.get(&["count"]).with("q", &query).with("page", token).read().await?;
             (count, page) = (count + part.count, part.next);
         }
         (json!(Count { count, next: None }), format!("{count}\n"), count == 0)
     } else {
-        let failures: Failures =
-            json::parse(rpc.group_failures(own::GroupFailuresRequest { query }).await)?;
+        // Without any word, the server would read only the last hour.
+        let query = if query.is_empty() { "status:failed,terminated" } else { &query };
+        let failures: Failures = rest.get(&["failures"]).with("q", query).read().await?;
         let table = output::list(
             ["COUNT", "ERROR", "NAME", "LAST", "LAST INSTANCE"],
             &failures.groups,
@@ -132,7 +124,7 @@ async fn summarize(connection: Connection, output: Output, args: &ListArgs) -> a
                     group.count.to_string(),
                     output::escape_controls(&error),
                     output::escape_controls(&group.name),
-                    json::time(group.last_at),
+                    output::time(group.last_at),
                     output::escape_controls(&group.last_instance_id),
                 ]
             },
@@ -144,101 +136,62 @@ async fn summarize(connection: Connection, output: Output, args: &ListArgs) -> a
         };
         (json!(failures), table + hint, failures.groups.is_empty())
     };
-    if is_empty || !first.instances.is_empty() {
+    if is_empty || !first.items.is_empty() {
         first.notes.iter().for_each(|note| output::note(note));
     }
     if output == Output::Json { output::print_json(&answer) } else { output::print(&text) }
 }
 
-pub(super) async fn run(
-    connection: Connection,
-    output: Output,
-    args: ListArgs,
-) -> anyhow::Result<()> {
+pub(super) async fn run(rest: &Rest, output: Output, args: ListArgs) -> anyhow::Result<()> {
     if args.count || args.group_by.is_some() {
-        return summarize(connection, output, &args).await;
+        return summarize(rest, output, &args).await;
     }
     let (mut printed, mut reconnect) = (None, Reconnect::default());
     loop {
-        match read_list(connection.clone(), output, &args).await {
+        match read_list(rest, output, &args).await {
             Ok(list) if !args.watch => return list.print(output),
-            Ok(list) if printed.as_ref() == Some(&list) => {}
             Ok(list) => {
-                printed.insert(list).print(output)?;
-                output::print("\n")?;
+                let state = Some((list.to_json(), list.notes.clone()));
+                if printed != state {
+                    printed = state;
+                    list.print(output)?;
+                    output::print("\n")?;
+                }
             }
-            Err(error) if args.watch => reconnect.wait_after(error.downcast()?).await?,
-            Err(error) => return Err(Failure::from(error.downcast::<tonic::Status>()?).into()),
+            Err(failure) if args.watch => reconnect.wait_after(failure).await?,
+            Err(failure) => return Err(failure.into()),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads pages until the list has the requested length. A failed call returns its `tonic::Status`.
-async fn read_list(
-    connection: Connection,
-    output: Output,
-    args: &ListArgs,
-) -> anyhow::Result<InstanceList> {
-    let tags: BTreeMap<String, String> = args.tags.iter().cloned().collect();
-    // If a key occurs several times, the map contains only its last value.
-    if args.tags.iter().any(|(key, value)| tags[key] != *value) {
-        let text = "--tag: an instance has only one value per key; pass each key once";
-        return Err(Failure::new(Reason::Usage, text).into());
-    }
-    let mut statuses = statuses(&args.filter.status);
-    if args.idle_for.is_some() && statuses.is_empty() {
-        statuses =
-            super::statuses(&[StatusName::Pending, StatusName::Running, StatusName::Suspended]);
-    }
-    let prefix = args.prefix.clone().unwrap_or_default();
-    let newest_first = !args.oldest_first && prefix.is_empty();
-    let mut rpc = InstanceServiceClient::new(connection).max_decoding_message_size(MAX_MESSAGE);
+/// Reads pages until the list has the requested length.
+async fn read_list(rest: &Rest, output: Output, args: &ListArgs) -> Result<InstanceList, Failure> {
+    let has_payloads = args.payloads && output == Output::Json;
+    let search = rest.get(&[ORCHESTRATIONS]).with("q", args.query()?);
+    let search = search.with("oldestFirst", args.oldest_first).with("payloads", has_payloads);
     let limit = if args.all { usize::MAX } else { args.limit };
-    let mut request = own::ListInstancesRequest {
-        filter: Some(own::InstanceFilter {
-            statuses,
-            id_prefix: prefix,
-            created_from: args.filter.created_from,
-            created_to: args.filter.created_to.map(|it| it.last),
-            name: args.name.clone().unwrap_or_default(),
-            tags,
-            parent_instance_id: args.parent.clone().unwrap_or_default(),
-            updated_to: args.idle_for.map(|time| {
-                timestamp(
-                    clock::now().saturating_sub(time.as_nanos().try_into().unwrap_or(i64::MAX)),
-                )
-            }),
-            newest_first,
-            query: filter_text(&args.words),
-            ..Default::default()
-        }),
-        payloads: args.payloads && output == Output::Json,
-        causes: true,
-        ..Default::default()
-    };
-    let (mut instances, mut has_more) = (Vec::new(), false);
-    let mut notes = Vec::new();
-    while instances.len() < limit {
-        request.page_size = (limit - instances.len()).min(PAGE_MAX) as i32;
-        let page = rpc.list_instances(request.clone()).await?.into_inner();
+    let mut list = InstanceList { has_payloads, ..Default::default() };
+    let mut token = String::new();
+    while list.instances.len() < limit {
+        let size = (limit - list.instances.len()).min(PAGE_MAX);
+        let page: InstancePage =
+            search.clone().with("limit", size).with("page", &token).read().await?;
         // The notes of an empty first page name near matches, which a later match makes wrong.
-        if request.after.is_empty() || !page.instances.is_empty() {
-            notes = page.notes;
+        if token.is_empty() || !page.items.is_empty() {
+            list.notes = page.notes;
         }
-        instances.extend(page.instances);
-        has_more = !page.next_after.is_empty();
-        if !has_more {
-            break;
-        }
-        request.after = page.next_after;
+        list.instances.extend(page.items);
+        list.has_more = page.next.is_some();
+        let Some(next) = page.next else { break };
+        token = next;
     }
-    Ok(InstanceList { instances, has_more, notes, has_payloads: request.payloads })
+    Ok(list)
 }
 
-#[derive(PartialEq)]
+#[derive(Default)]
 struct InstanceList {
-    instances: Vec<own::Instance>,
+    instances: Vec<Instance>,
     has_more: bool,
     notes: Vec<String>,
     has_payloads: bool,
@@ -246,30 +199,29 @@ struct InstanceList {
 
 impl InstanceList {
     fn print(&self, output: Output) -> anyhow::Result<()> {
-        let InstanceList { instances, has_more, notes, has_payloads } = self;
-        notes.iter().for_each(|note| output::note(note));
+        self.notes.iter().for_each(|note| output::note(note));
+        let hint = if self.has_more { "there are more; see --limit and --all\n" } else { "" };
         match output {
-            Output::Table => {
-                let hint = if *has_more { "there are more; see --limit and --all\n" } else { "" };
-                output::print(&(output::instances(instances) + hint))
-            }
-            Output::Json => {
-                // Without payloads, an instance has only the beginning of the cause of its failure.
-                let to_json = |instance: &own::Instance| match &instance.failure {
-                    None => output::instance_json(instance),
-                    Some(_) if *has_payloads => output::instance_json(instance),
-                    Some(cause) => {
-                        let mut json = output::instance_json(&own::Instance {
-                            failure: None,
-                            ..instance.clone()
-                        });
-                        json["cause"] = output::failure_json(cause);
-                        json
-                    }
-                };
-                let instances: Vec<Value> = instances.iter().map(to_json).collect();
-                output::print_json(&json!({ "instances": instances, "hasMore": has_more }))
-            }
+            Output::Table => output::print(&(show::table(&self.instances) + hint)),
+            Output::Json => output::print_json(&self.to_json()),
         }
+    }
+
+    fn to_json(&self) -> Value {
+        let to_json = |instance: &Instance| {
+            if self.has_payloads {
+                return show::to_json(instance, &[]);
+            }
+            // The list has only the beginnings of the custom status, and of the cause of the failure.
+            let mut json = show::to_json(
+                &Instance { custom_status: None, failure: None, ..instance.clone() },
+                &[],
+            );
+            if let Some(cause) = &instance.failure {
+                json["cause"] = show::failure_json(cause);
+            }
+            json
+        };
+        json!({ "instances": Vec::from_iter(self.instances.iter().map(to_json)), "hasMore": self.has_more })
     }
 }

@@ -1,12 +1,11 @@
-//! `durahub instance`: starts, shows and controls orchestration instances. The command sends the same gRPC calls as the
-//! SDKs.
+//! `durahub instance`: starts, shows and controls orchestration instances.
 //!
 //! - this file defines the arguments;
 //! - [`raise`]: external events;
 //! - [`change`]: start, cancel, terminate, suspend, resume, restart;
 //! - [`purge`]: the deletion of instances;
 //! - [`list`]: the list of instances, their number, and their errors;
-//! - [`read`]: get, wait;
+//! - [`read`], [`show`]: get and wait, and the formats of an instance;
 //! - [`repair`], [`rewind`], [`preview`]: repair, rewind and reset, and their one preview;
 //! - [`steps`]: steps, executions, step;
 //! - [`history`]: the events of an instance.
@@ -23,6 +22,7 @@ mod raise;
 mod read;
 mod repair;
 mod rewind;
+mod show;
 mod steps;
 
 use std::path::PathBuf;
@@ -32,8 +32,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use durahub_proto::wire::OrchestrationStatus;
 use prost_types::Timestamp;
 
-pub(super) use self::read::{ending_in, explain};
-use super::connect::{ChangesData, ServerArgs, durable_task_client};
+use super::connect::{ChangesData, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::values::{
     Period, add_parser, parse_future_time, parse_json, parse_period, parse_tag, parse_time,
@@ -45,7 +44,7 @@ use crate::input::duration;
 use crate::input::words::key_and_value;
 
 pub(super) use preview::preview_text;
-pub(super) use read::Reconnect;
+pub(super) use read::{ORCHESTRATIONS, read_instance};
 pub(super) use steps::{read_executions, read_steps};
 
 #[derive(Debug, Subcommand)]
@@ -374,31 +373,24 @@ async fn execute(
     task_hub: &str,
 ) -> anyhow::Result<()> {
     let (output, is_idempotent) = (server.output, server.idempotent);
-    let connection = server.connect(Some(task_hub)).await?;
-    let rpc = durable_task_client(connection.clone());
-    let target = |id| change::Target {
-        connection: connection.clone(),
-        rpc: rpc.clone(),
-        output,
-        id,
-        is_idempotent,
-    };
+    let rest = &server.open(task_hub).await?;
+    let target = |id| change::Target { rest: rest.clone(), output, id, is_idempotent };
     match command {
-        InstanceCommand::Start(start) => change::start(connection, server, start).await,
+        InstanceCommand::Start(start) => change::start(rest, server, start).await,
         InstanceCommand::Get { id, no_payloads, watch: Watch { watch: false, .. } } => {
-            read::get(connection, output, &id, !no_payloads).await
+            read::get(rest, output, &id, !no_payloads).await
         }
         InstanceCommand::Get { id, no_payloads, watch: Watch { watch: true, timeout } } => {
-            read::watch(connection, output, &id, Until::End, !no_payloads, timeout).await
+            read::watch(rest, output, &id, Until::End, !no_payloads, timeout).await
         }
-        InstanceCommand::List(args) => list::run(connection, output, args).await,
+        InstanceCommand::List(args) => list::run(rest, output, args).await,
         InstanceCommand::Wait { id, until, watch: false, wait } => {
-            read::wait(connection, output, &id, until, wait.timeout).await
+            read::wait(rest, output, &id, until, wait.timeout).await
         }
         InstanceCommand::Wait { id, until, watch: true, wait } => {
-            read::watch(connection, output, &id, until, true, wait.timeout).await
+            read::watch(rest, output, &id, until, true, wait.timeout).await
         }
-        InstanceCommand::History(args) => history::show(rpc, output, args).await,
+        InstanceCommand::History(args) => history::show(rest.rpc(), output, args).await,
         InstanceCommand::Raise(args) => raise::run(target(args.id.clone()), args).await,
         InstanceCommand::Terminate { mut args, reason } => {
             if let Some(reason) = reason {
@@ -411,17 +403,16 @@ async fn execute(
         InstanceCommand::Resume(args) => target(args.id).resume(args.options).await,
         InstanceCommand::Restart(args) => target(args.id).restart(args.options).await,
         InstanceCommand::Waive { id } => target(id).waive().await,
-        InstanceCommand::Steps { id, execution } => steps::print_steps(
-            read_steps(&connection, &id, &execution.unwrap_or_default()).await?,
-            output,
-        ),
-        InstanceCommand::Executions { id } => {
-            steps::print_executions(&read_executions(&connection, &id).await?, output)
+        InstanceCommand::Steps { id, execution } => {
+            steps::print_steps(read_steps(rest, &id, &execution.unwrap_or_default()).await?, output)
         }
-        InstanceCommand::Repair(args) => repair::run(connection, server, args).await,
-        InstanceCommand::Reset(args) => rewind::reset(connection, output, args).await,
-        InstanceCommand::Step(args) => steps::control(connection, output, args).await,
-        InstanceCommand::Rewind(args) => rewind::rewind(connection, output, args).await,
-        InstanceCommand::Purge(purge) => purge::run(connection, server, task_hub, purge).await,
+        InstanceCommand::Executions { id } => {
+            steps::print_executions(&read_executions(rest, &id).await?, output)
+        }
+        InstanceCommand::Repair(args) => repair::run(rest, server, args).await,
+        InstanceCommand::Reset(args) => rewind::reset(rest, output, args).await,
+        InstanceCommand::Step(args) => steps::control(rest, output, args).await,
+        InstanceCommand::Rewind(args) => rewind::rewind(rest, output, args).await,
+        InstanceCommand::Purge(purge) => purge::run(rest, server, task_hub, purge).await,
     }
 }

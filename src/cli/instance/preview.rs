@@ -1,8 +1,5 @@
 //! Prints the preview of a repair, a rewind, a reset, the change of a step, or a job.
 
-use durahub_proto::own::JsonResponse;
-use tonic::{Response, Status};
-
 use crate::api::model::{RepairGroup, RepairPreview, Treatment};
 use crate::cli::connect::Output;
 use crate::cli::failure::Failure;
@@ -10,15 +7,6 @@ use crate::cli::{json, output};
 
 /// A row of the table names this many instances.
 const NAMED_INSTANCES: usize = 3;
-
-/// Reads the preview of a rewind, a reset or the change of a step. A node of 0.1.3 sends no `repeats` with it.
-pub(super) fn parse_preview(
-    answer: Result<Response<JsonResponse>, Status>,
-) -> anyhow::Result<RepairPreview> {
-    let mut preview: RepairPreview = json::parse(answer)?;
-    preview.set_steps(preview.steps.clone());
-    Ok(preview)
-}
 
 /// The repeated side effects, the table of a repair, the other effects, and then the warnings.
 pub(in crate::cli) fn preview_text(preview: &RepairPreview) -> String {

@@ -1,26 +1,26 @@
 //! `durahub instance purge`: deletes ended instances.
 
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{ErrorReason, own, wire};
+use durahub_proto::{ErrorReason, wire};
 use serde_json::json;
 use wire::purge_instances_request::Request as Selection;
 
-use super::change::effect_on;
 use super::{Filter, PurgeArgs, StatusName, read, statuses};
+use crate::api::actions::no_effect;
 use crate::api::model::Action;
-use crate::cli::connect::{Connection, Output, Rpc, ServerArgs, durable_task_client};
+use crate::cli::connect::{Output, Rpc, ServerArgs};
 use crate::cli::failure::{Failure, Reason};
+use crate::cli::rest::Rest;
 use crate::cli::values::Period;
-use crate::cli::{confirm, json, output};
+use crate::cli::{confirm, output};
 use crate::telemetry::logs;
 
 pub(super) async fn run(
-    connection: Connection,
+    rest: &Rest,
     server: &ServerArgs,
     task_hub: &str,
     args: PurgeArgs,
 ) -> anyhow::Result<()> {
-    let (mut rpc, mut filter) = (durable_task_client(connection.clone()), args.filter);
+    let (mut rpc, mut filter) = (rest.rpc(), args.filter);
     // A list includes the whole day. A script that purges must not delete more than it always has.
     if let Some(Period { first, last }) = filter.created_to.filter(|it| it.first != it.last) {
         output::note(&format!(
@@ -38,7 +38,7 @@ pub(super) async fn run(
     let selection = if ids.is_empty() {
         if !args.yes && confirm::has_terminal() {
             confirm_filter(
-                connection,
+                rest,
                 &filter,
                 task_hub,
                 if args.options.recursive { "recursive purge" } else { "purge" },
@@ -109,13 +109,15 @@ async fn find_unpurgeable(rpc: &mut Rpc, ids: &[String]) -> Result<Vec<Failure>,
     // Entities can be purged at any time. Their ids begin with @.
     for id in ids.iter().filter(|id| !id.starts_with('@')) {
         match read::get_state(rpc, id, false).await {
-            Ok(state) => problems.extend(effect_on(Action::Purge, &state).map(|it| {
-                Failure::new(
-                    Reason::Unchanged,
-                    format!("instance {} {}", output::escape_controls(id), it.reason),
-                )
-                .because(it.error_reason)
-            })),
+            Ok(state) => problems.extend(
+                no_effect(Action::Purge, state.orchestration_status().into()).map(|it| {
+                    Failure::new(
+                        Reason::Unchanged,
+                        format!("instance {} {}", output::escape_controls(id), it.reason),
+                    )
+                    .because(it.error_reason)
+                }),
+            ),
             Err(failure) if failure.reason == Reason::NotFound => problems.push(failure),
             Err(failure) => return Err(failure),
         }
@@ -125,7 +127,7 @@ async fn find_unpurgeable(rpc: &mut Rpc, ids: &[String]) -> Result<Vec<Failure>,
 
 /// Asks a person at a terminal, with the number of instances that the filter selects.
 async fn confirm_filter(
-    connection: Connection,
+    rest: &Rest,
     filter: &Filter,
     task_hub: &str,
     change: &str,
@@ -138,10 +140,7 @@ async fn confirm_filter(
     if status.is_empty() {
         return Ok(());
     }
-    let request = own::CountInstancesRequest {
-        query: Filter { status, ..*filter }.words().join(" "),
-        page: String::new(),
-    };
-    let count = json::parse(InstanceServiceClient::new(connection).count_instances(request).await);
+    let query = Filter { status, ..*filter }.words().join(" ");
+    let count = rest.get(&["count"]).with("q", query).read().await;
     confirm::ask_to_delete(count, task_hub, change)
 }

@@ -1,18 +1,16 @@
 //! `durahub instance raise`: sends an external event, which can have a key and can start its orchestration.
 
 use clap::Args;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::{ErrorReason, own, wire};
-use serde_json::json;
+use durahub_proto::wire;
 
 use super::change::Target;
-use super::{Input, StatusName};
+use super::{Input, ORCHESTRATIONS, StatusName};
 use crate::api::changes::{EventRequest, StartRequest};
-use crate::api::model::{Action, SentEvent};
+use crate::api::model::SentEvent;
 use crate::cli::connect::Output;
-use crate::cli::failure::{Failure, Reason};
+use crate::cli::failure::Failure;
+use crate::cli::json;
 use crate::cli::values::{parse_json, parse_tag};
-use crate::cli::{json, output};
 
 #[derive(Args, Debug)]
 pub(in crate::cli) struct RaiseArgs {
@@ -52,16 +50,9 @@ pub(in crate::cli) struct RaiseArgs {
     only_if_missing: bool,
 }
 
-pub(super) async fn run(mut target: Target, args: RaiseArgs) -> anyhow::Result<()> {
-    const STORED: &str = "the server has stored the event";
-    let RaiseArgs { id: instance_id, name, idempotency_key, .. } = args;
-    let input = args.data.payload()?;
-    if idempotency_key.is_none() && args.start.is_none() {
-        target.needs(Action::Raise).await?;
-        let request = wire::RaiseEventRequest { instance_id, name, input };
-        target.rpc.raise_event(request).await.map_err(Failure::from)?;
-        return target.print_done(STORED);
-    }
+pub(super) async fn run(target: Target, args: RaiseArgs) -> anyhow::Result<()> {
+    let input = args.data.payload()?.map(String::from);
+    let is_plain = args.idempotency_key.is_none() && args.start.is_none();
     let start = args.start.map(|name| StartRequest {
         name,
         input: args.start_input,
@@ -75,29 +66,17 @@ pub(super) async fn run(mut target: Target, args: RaiseArgs) -> anyhow::Result<(
             .map(|it| wire::OrchestrationStatus::from(it).into())
             .collect(),
     });
-    let json = json!(EventRequest { input: input.map(String::from), start }).to_string();
-    let request = own::SendEventRequest { instance_id, name, json, idempotency_key };
-    let sent: SentEvent =
-        match InstanceServiceClient::new(target.connection.clone()).send_event(request).await {
-            // An ended instance has the same exit code as without a key.
-            Err(status)
-                if matches!(
-                    ErrorReason::stated_in(&status),
-                    Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating)
-                ) =>
-            {
-                let mut failure = Failure::from(status);
-                failure.reason = Reason::Unchanged;
-                return Err(failure.into());
-            }
-            answer => json::parse(answer)?,
-        };
-    sent.warnings.iter().for_each(|warning| output::note(warning));
+    let call = target.rest.post(&[ORCHESTRATIONS, &args.id, "events", &args.name]);
+    let call = call.body(EventRequest { input, start }).key(args.idempotency_key);
+    let response = call.run().await.map_err(Failure::unchanged_if_ended)?;
+    // Only the answer to an event with a start has a body.
+    let sent = match response.body.as_str() {
+        "" => SentEvent { instance_id: args.id, has_started: false, warnings: response.warnings },
+        body => json::decode(body)?,
+    };
     match target.output {
-        Output::Json => json::print(&sent),
-        Output::Table if sent.has_started => {
-            target.print_done("the event has started the instance")
-        }
-        Output::Table => target.print_done(STORED),
+        Output::Json if !is_plain => json::print(&sent),
+        _ if sent.has_started => target.print_done("the event has started the instance"),
+        _ => target.print_done("the server has stored the event"),
     }
 }

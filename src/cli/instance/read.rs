@@ -2,223 +2,143 @@
 
 use std::time::Duration;
 
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::{
-    self, GetWaitingReasonsResponse as Notes, Instance, InstanceStatus, WaitingReason,
-};
 use durahub_proto::{ErrorReason, wire};
-use serde_json::Value;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
-use super::Until;
-use crate::api::model::{Ending, Hold};
-use crate::cli::connect::{Connection, Output, Rpc, durable_task_client};
+use super::{Until, show};
+use crate::api::model::{Instance, InstanceStatus, Items, RetentionNote, Time, WaitingReason};
+use crate::cli::connect::{Output, Rpc};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::output;
-use crate::clock;
-use crate::engine::time::timestamp;
-use crate::telemetry::logs;
+use crate::cli::reconnect::{RETRY_INTERVAL, Reconnect};
+use crate::cli::rest::Rest;
+use crate::cli::{json, output};
 
 /// With `--watch`, the command requests the instance again after this time. The protocol has no call that reports every
 /// change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// While the server cannot be reached, the command repeats its call after this time.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// With `--watch`, the command asks what the instance waits for if the instance has not changed for this time.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
+/// The first segment of the paths of instances.
+pub(in crate::cli) const ORCHESTRATIONS: &str = "orchestrations";
+
 pub(super) async fn get(
-    connection: Connection,
+    rest: &Rest,
     output: Output,
     id: &str,
     payloads: bool,
 ) -> anyhow::Result<()> {
-    let mut rpc = durable_task_client(connection.clone());
-    let mut state = get_state(&mut rpc, id, payloads).await?;
-    add_failure(&mut rpc, &mut state).await;
-    let notes = explain(connection, id).await;
-    print_instance(output, &state, &notes)
+    print_instance(rest, output, &read_instance(rest, id, payloads).await?).await
 }
 
-/// Adds the failure details to a failed instance. This needs a second call, because the server sends the details only
-/// together with the payloads. If that call fails, `state` stays unchanged.
-async fn add_failure(rpc: &mut Rpc, state: &mut Instance) {
-    if state.status() == InstanceStatus::Failed && state.failure.is_none() {
-        let complete = get_state(rpc, &state.instance_id, true).await;
-        state.failure = complete.ok().and_then(|state| state.failure);
+/// The failure stays even without `payloads`.
+pub(in crate::cli) async fn read_instance(
+    rest: &Rest,
+    id: &str,
+    payloads: bool,
+) -> Result<Instance, Failure> {
+    let instance = rest.get(&[ORCHESTRATIONS, id]).read().await?;
+    Ok(match payloads {
+        true => instance,
+        false => Instance { input: None, output: None, custom_status: None, ..instance },
+    })
+}
+
+/// Prints an instance, and explains why it waits, or why it is kept. An explanation that cannot be read is omitted.
+async fn print_instance(rest: &Rest, output: Output, instance: &Instance) -> anyhow::Result<()> {
+    let waiting = waiting_reasons(rest, instance).await;
+    let mut retention = None;
+    if instance.status.has_ended() {
+        let note = rest.get(&[ORCHESTRATIONS, &instance.instance_id, "retention"]).read().await;
+        retention = note.ok().and_then(|it: RetentionNote| it.text);
     }
-}
-
-fn print_instance(output: Output, state: &Instance, notes: &Notes) -> anyhow::Result<()> {
-    let retention = Some(&notes.retention).filter(|text| !text.is_empty());
-    match output {
-        Output::Table => {
-            let retention = retention.map(|text| format!("\n{}\n", output::escape_controls(text)));
-            let trace =
-                hold_in(notes).and_then(|it| it.failure.stack_trace).map(|it| stack_trace(&it));
-            output::print(
-                &(output::instance(state, &notes.reasons, &ending_in(notes).unwrap_or_default())
-                    + &trace.unwrap_or_default()
-                    + &retention.unwrap_or_default()),
-            )
-        }
-        Output::Json => {
-            let mut json = instance_json(state, &notes.reasons);
-            if let Some(text) = retention {
-                json["retention"] = text.as_str().into();
-            }
-            if let Some(ending) = ending_in(notes) {
-                json["ending"] = serde_json::json!(ending);
-            }
-            if let Some(hold) = hold_in(notes) {
-                json["hold"] = serde_json::json!(hold);
-            }
-            output::print_json(&json)
-        }
+    if output == Output::Table {
+        let retention = retention.map(|text| format!("\n{}\n", output::escape_controls(&text)));
+        return output::print(
+            &(show::details(instance, &waiting) + &retention.unwrap_or_default()),
+        );
     }
-}
-
-fn hold_in(notes: &Notes) -> Option<Hold> {
-    serde_json::from_str(&notes.hold_json).ok()
-}
-
-fn stack_trace(trace: &str) -> String {
-    let lines = trace
-        .lines()
-        .map(|line| format!("  {}\n", output::escape_controls(&line.replace('\t', "  "))));
-    format!("\nStack trace:\n{}", String::from_iter(lines))
-}
-
-fn instance_json(state: &Instance, waiting: &[WaitingReason]) -> Value {
-    let mut json = output::instance_json(state);
-    if !waiting.is_empty() {
-        json["waitingFor"] = waiting.iter().map(output::waiting_json).collect();
+    let mut json = show::to_json(instance, &waiting);
+    if let Some(text) = retention {
+        json["retention"] = text.into();
     }
-    json
+    output::print_json(&json)
 }
 
-/// Returns what an instance waits for. The result is empty if the instance has ended, or if the server cannot say it.
-async fn waiting_reasons(connection: Connection, state: &Instance) -> Vec<WaitingReason> {
-    if has_ended(state) {
-        Vec::new()
-    } else {
-        explain(connection, &state.instance_id).await.reasons
+/// The result is empty if the instance has ended, or if the server cannot say what it waits for.
+async fn waiting_reasons(rest: &Rest, instance: &Instance) -> Vec<WaitingReason> {
+    if instance.status.has_ended() {
+        return Vec::new();
     }
+    let reasons = rest.get(&[ORCHESTRATIONS, &instance.instance_id, "waiting"]).read().await;
+    reasons.map(|it: Items<_>| it.items).unwrap_or_default()
 }
 
-pub(in crate::cli) fn ending_in(notes: &Notes) -> Option<Ending> {
-    serde_json::from_str(&notes.ending_json).ok()
-}
-
-pub(super) async fn ending_of(connection: Connection, id: &str) -> Ending {
-    ending_in(&explain(connection, id).await).unwrap_or_default()
-}
-
-pub(in crate::cli) async fn explain(connection: Connection, id: &str) -> Notes {
-    let request =
-        own::GetWaitingReasonsRequest { instance_id: id.to_owned(), checks_descendants: false };
-    let response = InstanceServiceClient::new(connection).get_waiting_reasons(request).await;
-    response.map(tonic::Response::into_inner).unwrap_or_default()
-}
-
+/// Reads an instance as the SDKs do. Unlike the REST API, their call can leave the payloads at the server.
 pub(super) async fn get_state(
     rpc: &mut Rpc,
     id: &str,
     payloads: bool,
-) -> Result<Instance, Failure> {
-    let response = rpc.get_instance(get_request(id, payloads)).await?.into_inner();
-    existing_state(id, response)
-}
-
-fn get_request(id: &str, payloads: bool) -> wire::GetInstanceRequest {
-    wire::GetInstanceRequest { instance_id: id.to_owned(), get_inputs_and_outputs: payloads }
-}
-
-fn existing_state(id: &str, response: wire::GetInstanceResponse) -> Result<Instance, Failure> {
-    let state = if response.exists { response.orchestration_state } else { None };
-    state.map(Instance::from).ok_or_else(|| {
-        Failure::new(
-            Reason::NotFound,
-            format!("there is no instance {}", output::escape_controls(id)),
-        )
-        .because(ErrorReason::InstanceNotFound)
+) -> Result<wire::OrchestrationState, Failure> {
+    let request =
+        wire::GetInstanceRequest { instance_id: id.to_owned(), get_inputs_and_outputs: payloads };
+    let response = rpc.get_instance(request).await?.into_inner();
+    response.orchestration_state.filter(|_| response.exists).ok_or_else(|| {
+        let text = format!("there is no instance {}", output::escape_controls(id));
+        Failure::new(Reason::NotFound, text).because(ErrorReason::InstanceNotFound)
     })
 }
 
-/// Repeats calls while the server cannot be reached, for example because it restarts. The first problem is reported on
-/// standard error.
-#[derive(Default)]
-pub(in crate::cli) struct Reconnect {
-    is_reported: bool,
-}
-
-impl Reconnect {
-    /// Pauses before a retry if `status` means that the server is unreachable. Returns any other status as an error.
-    pub(in crate::cli) async fn wait_after(&mut self, status: Status) -> Result<(), Failure> {
-        // A status with a `source` is a transport error, not a response of the server.
-        let is_interrupted =
-            status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
-        if !is_interrupted {
-            return Err(status.into());
+impl Until {
+    fn is_reached_by(self, instance: &Instance) -> bool {
+        match self {
+            Until::Start => instance.status != InstanceStatus::Pending,
+            Until::End => instance.status.has_ended(),
         }
-        if !std::mem::replace(&mut self.is_reported, true) {
-            logs::print_error(&format!("{}; trying again\n", Failure::from(status)));
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-        Ok(())
     }
 }
 
-/// Waits until an instance has started or ended, then prints the instance. The command does not poll: the server
-/// responds to the call when the instance has reached this state.
+/// Waits until an instance has started or ended, then prints the instance.
 pub(super) async fn wait(
-    connection: Connection,
+    rest: &Rest,
     output: Output,
     id: &str,
     until: Until,
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
-    let mut rpc = durable_task_client(connection.clone());
     let call = async {
-        let (mut reconnect, mut is_known) = (Reconnect::default(), false);
+        let mut reconnect = Reconnect::default();
         loop {
-            let request = get_request(id, is_known);
-            let response = match until {
-                // First check that the instance exists. With a mistyped id, the server would keep waiting for the
-                // instance to be created.
-                _ if !is_known => rpc.get_instance(request).await,
-                Until::Start => rpc.wait_for_instance_start(request).await,
-                Until::End => rpc.wait_for_instance_completion(request).await,
-            };
-            match response {
-                Ok(response) => {
-                    let state = existing_state(id, response.into_inner())?;
-                    if std::mem::replace(&mut is_known, true) {
-                        return Ok::<_, Failure>(state);
-                    }
-                }
-                Err(status) => reconnect.wait_after(status).await?,
+            match wait_once(rest, id, until).await {
+                Ok(Some(instance)) => return Ok::<_, Failure>(instance),
+                Ok(None) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(failure) => reconnect.wait_after(failure).await?,
             }
         }
     };
-    let state = match timeout {
-        None => call.await?,
-        Some(time) => {
-            tokio::time::timeout(time, call).await.map_err(|_| timed_out(id, until, time))??
-        }
-    };
-    let notes = match state.status() {
-        InstanceStatus::Failed | InstanceStatus::Terminated => explain(connection, id).await,
-        _ => Notes::default(),
-    };
-    print_instance(output, &state, &notes)?;
-    check_completed(&state, until)
+    let limit = timeout.unwrap_or(Duration::MAX);
+    let instance =
+        tokio::time::timeout(limit, call).await.map_err(|_| timed_out(id, until, limit))??;
+    print_instance(rest, output, &instance).await?;
+    check_completed(&instance, until)
+}
+
+/// The server responds when the instance has reached the state. `None` if the server ends the wait earlier.
+async fn wait_once(rest: &Rest, id: &str, until: Until) -> Result<Option<Instance>, Failure> {
+    if until == Until::End {
+        let response = rest.get(&[ORCHESTRATIONS, id]).wait(Duration::MAX).send().await?;
+        return (response.status == 200).then(|| json::decode(&response.body)).transpose();
+    }
+    // With a mistyped id, the server would wait for the instance to be created.
+    read_instance(rest, id, false).await?;
+    let request = wire::GetInstanceRequest { instance_id: id.to_owned(), ..Default::default() };
+    rest.rpc().wait_for_instance_start(request).await?;
+    read_instance(rest, id, true).await.map(Some)
 }
 
 /// Prints the instance after each change, until it has started or ended.
 pub(super) async fn watch(
-    connection: Connection,
+    rest: &Rest,
     output: Output,
     id: &str,
     until: Until,
@@ -226,7 +146,7 @@ pub(super) async fn watch(
     timeout: Option<Duration>,
 ) -> anyhow::Result<()> {
     let limit = timeout.unwrap_or(Duration::MAX);
-    tokio::time::timeout(limit, print_changes(connection, output, id, until, payloads))
+    tokio::time::timeout(limit, print_changes(rest, output, id, until, payloads))
         .await
         .map_err(|_| timed_out(id, until, limit))?
 }
@@ -234,83 +154,60 @@ pub(super) async fn watch(
 /// Prints the instance after each change: as a line of text, or as a JSON object on one line. If the instance does not
 /// change for a while, prints what it waits for.
 async fn print_changes(
-    connection: Connection,
+    rest: &Rest,
     output: Output,
     id: &str,
     until: Until,
     payloads: bool,
 ) -> anyhow::Result<()> {
-    let mut rpc = durable_task_client(connection.clone());
-    let mut reconnect = Reconnect::default();
-    let mut printed: Option<Instance> = None;
+    let (mut reconnect, mut printed) = (Reconnect::default(), None);
     let (mut asked, mut waiting) = (Instant::now(), String::new());
     loop {
-        let state = match rpc.get_instance(get_request(id, payloads)).await {
-            Ok(response) => {
-                reconnect = Reconnect::default();
-                Some(existing_state(id, response.into_inner())?)
+        let instance = match read_instance(rest, id, payloads).await {
+            Ok(instance) => instance,
+            Err(failure) => {
+                reconnect.wait_after(failure).await?;
+                continue;
             }
-            Err(status) => reconnect.wait_after(status).await.map(|()| None)?,
         };
-        if let Some(mut state) = state {
-            add_failure(&mut rpc, &mut state).await;
-            let is_reached = match until {
-                Until::Start => state.status() != InstanceStatus::Pending,
-                Until::End => has_ended(&state),
-            };
-            if printed.as_ref() != Some(&state) {
-                match output {
-                    Output::Table => output::print(&status_line(&state))?,
-                    Output::Json => output::print(&format!("{}\n", instance_json(&state, &[])))?,
-                }
-                (asked, waiting) = (Instant::now(), String::new());
-            } else if asked.elapsed() >= QUIET_TIME {
-                asked = Instant::now();
-                let reasons = waiting_reasons(connection.clone(), &state).await;
-                // Compare the texts without their digits, because the durations in them change all the time.
-                let texts = reasons.iter().map(|reason| reason.text.as_str()).collect::<String>();
-                let texts = texts.replace(|c: char| c.is_ascii_digit(), "");
-                if std::mem::replace(&mut waiting, texts) != waiting {
-                    match output {
-                        Output::Table => output::print(&waiting_lines(&state, &reasons))?,
-                        Output::Json => {
-                            output::print(&format!("{}\n", instance_json(&state, &reasons)))?;
-                        }
-                    }
-                }
+        reconnect = Reconnect::default();
+        let print = |reasons: &[WaitingReason], lines: String| match output {
+            Output::Table => output::print(&lines),
+            Output::Json => output::print(&format!("{}\n", show::to_json(&instance, reasons))),
+        };
+        let state = Some(show::to_json(&instance, &[]));
+        if printed != state {
+            print(&[], status_line(&instance))?;
+            (printed, asked, waiting) = (state, Instant::now(), String::new());
+        } else if asked.elapsed() >= QUIET_TIME {
+            asked = Instant::now();
+            let reasons = waiting_reasons(rest, &instance).await;
+            // Compare the texts without their digits, because the durations in them change all the time.
+            let texts = reasons.iter().map(|reason| reason.text.as_str()).collect::<String>();
+            let texts = texts.replace(|c: char| c.is_ascii_digit(), "");
+            if std::mem::replace(&mut waiting, texts) != waiting {
+                let lines = reasons.iter().map(|it| line(Time::now(), &instance, &it.text));
+                print(&reasons, lines.collect())?;
             }
-            if is_reached {
-                return check_completed(&state, until);
-            }
-            printed = Some(state);
+        }
+        if until.is_reached_by(&instance) {
+            return check_completed(&instance, until);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Formats an instance as one line: the time of the last change, the status, and the failure, output or custom status.
-fn status_line(state: &Instance) -> String {
-    let at = output::time(state.last_updated.as_ref());
-    let failure = state.failure.as_ref().map(output::failure_text);
-    let details = failure.as_ref().or(state.output.as_ref()).or(state.custom_status.as_ref());
-    line(&at, state, details.map_or("", String::as_str))
+fn status_line(instance: &Instance) -> String {
+    let failure = instance.failure.as_ref().map(show::failure_text);
+    let details = failure.as_ref().or(instance.output.as_ref()).or(instance.custom_status.as_ref());
+    line(instance.last_updated_at, instance, details.map_or("", String::as_str))
 }
 
-/// Formats what an instance waits for, with one line for each reason.
-fn waiting_lines(state: &Instance, reasons: &[WaitingReason]) -> String {
-    let now = output::time(Some(&timestamp(clock::now())));
-    reasons.iter().map(|reason| line(&now, state, &reason.text)).collect()
-}
-
-fn line(at: &str, state: &Instance, details: &str) -> String {
-    let status = output::status_name(state.status());
+fn line(at: Time, instance: &Instance, details: &str) -> String {
+    let (at, status) = (output::time(at), output::status_name(instance.status));
     let line = format!("{at}  {status:11}  {}", output::escape_controls(details));
     format!("{}\n", line.trim_end())
-}
-
-pub(super) fn has_ended(state: &Instance) -> bool {
-    use InstanceStatus::{Canceled, Completed, Failed, Terminated};
-    matches!(state.status(), Canceled | Completed | Failed | Terminated)
 }
 
 fn timed_out(id: &str, until: Until, time: Duration) -> Failure {
@@ -325,7 +222,7 @@ fn timed_out(id: &str, until: Until, time: Duration) -> Failure {
 /// Returns an error if the instance has ended with another status than `Completed`. Scripts use the exit code to detect
 /// this.
 fn check_completed(state: &Instance, until: Until) -> anyhow::Result<()> {
-    let status = state.status();
+    let status = state.status;
     if until == Until::Start || status == InstanceStatus::Completed {
         return Ok(());
     }

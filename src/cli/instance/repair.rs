@@ -3,21 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
-use durahub_proto::own::repair_service_client::RepairServiceClient;
-use durahub_proto::{ErrorReason, own};
+use durahub_proto::{ErrorReason, Text};
 use futures::{StreamExt as _, stream};
-use serde_json::json;
+
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 use super::preview::{preview_text, print};
 use super::read::get_state;
-use super::{ActionArgs, Reconnect, Timeout};
+use super::{ActionArgs, ORCHESTRATIONS, Timeout};
 use crate::api::actions::FamilyOptions;
 use crate::api::model::{RepairGroup, RepairPreview, Treatment};
-use crate::cli::connect::{Connection, Output, ServerArgs, durable_task_client};
+use crate::cli::connect::{Output, ServerArgs};
 use crate::cli::failure::{Failure, Reason};
-use crate::cli::json::parse;
+use crate::cli::reconnect::Reconnect;
+use crate::cli::rest::{Rest, RestCall};
 use crate::cli::{confirm, output};
 use crate::telemetry::logs;
 
@@ -47,18 +46,13 @@ pub(in crate::cli) struct RepairArgs {
     wait: Timeout,
 }
 
-pub(super) async fn run(
-    connection: Connection,
-    server: &ServerArgs,
-    args: RepairArgs,
-) -> anyhow::Result<()> {
+pub(super) async fn run(rest: &Rest, server: &ServerArgs, args: RepairArgs) -> anyhow::Result<()> {
     let RepairArgs { action: ActionArgs { id, mut options }, dry_run, yes, no_wait, wait } = args;
-    let mut client = RepairServiceClient::new(connection.clone());
-    let request = |options: &FamilyOptions| own::RepairInstanceRequest {
-        instance_id: id.clone(),
-        json: json!(options).to_string(),
-    };
-    let preview: RepairPreview = parse(client.plan_repair(request(&options)).await)?;
+    let path = [ORCHESTRATIONS, &id, "repair"];
+    let plan = rest.get(&path).with("startOver", options.start_over);
+    let plan =
+        plan.with("repeatFailed", options.repeat_failed).with("shiftTimers", options.shift_timers);
+    let preview: RepairPreview = plan.read().await?;
     let is_idle = preview.changes == 0 && !preview.is_waiting;
     if dry_run {
         return print(&preview, server.output, NOTHING);
@@ -79,9 +73,9 @@ pub(super) async fn run(
     let mut awaited =
         preview.groups.iter().filter(|it| it.treatment == Treatment::StartsOverAfterCompensation);
     let awaited = awaited.next().map_or(&[][..], |it| &it.instance_ids);
-    let before = executions(&connection, awaited).await;
-    let (mut result, is_complete) = make_passes(client, request(&options), time_limit).await?;
-    let changes = awaited.iter().zip(before).zip(executions(&connection, awaited).await);
+    let before = executions(rest, awaited).await;
+    let (mut result, is_complete) = make_passes(rest.post(&path).body(options), time_limit).await?;
+    let changes = awaited.iter().zip(before).zip(executions(rest, awaited).await);
     let started = changes.filter(|((_, old), new)| old.is_some() && new.is_some() && old != new);
     let started = started.map(|((id, _), _)| id.clone()).collect();
     add(&mut result.groups, Treatment::StartsOver, started, 0);
@@ -104,23 +98,24 @@ pub(super) async fn run(
 
 /// Returns what all passes have done and what the last one has left, and whether the answers of all passes have arrived.
 async fn make_passes(
-    mut client: RepairServiceClient<Connection>,
-    request: own::RepairInstanceRequest,
+    call: RestCall,
     time_limit: Option<Duration>,
 ) -> anyhow::Result<(RepairPreview, bool)> {
-    let (began, mut pause, mut reconnect) = (Instant::now(), FIRST_PAUSE, Reconnect::default());
+    // The passes of one attempt try each instance once, so even a pass with an unknown outcome can be repeated.
+    let mut reconnect = Reconnect::for_repeatable_call();
+    let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
     let (mut done, mut shown) = (Vec::<RepairGroup>::new(), String::new());
     let mut is_complete = true;
     loop {
         let time_left =
             || time_limit.map_or(Duration::MAX, |it| it.saturating_sub(began.elapsed()));
-        let mut pass: RepairPreview = match client.repair_instance(request.clone()).await {
-            Err(status) if !time_left().is_zero() => {
-                reconnect.wait_after(as_interruption(status)).await?;
+        let mut pass: RepairPreview = match call.clone().read().await {
+            Err(failure) if !time_left().is_zero() => {
+                reconnect.wait_after(failure).await?;
                 is_complete = false;
                 continue;
             }
-            answer => parse(answer)?,
+            answer => answer?,
         };
         let summary = pass.summary();
         for group in pass.groups.extract_if(.., |it| it.treatment.is_change()) {
@@ -138,14 +133,6 @@ async fn make_passes(
         }
         tokio::time::sleep(pause.min(time_left())).await;
         pause = PAUSE_MAX.min(pause * 2);
-    }
-}
-
-/// The passes of one attempt try each instance once, so even a pass with an unknown outcome can be repeated.
-fn as_interruption(status: Status) -> Status {
-    match status.code() {
-        Code::Unknown | Code::DeadlineExceeded => Status::unavailable(status.message()),
-        _ => status,
     }
 }
 
@@ -171,9 +158,9 @@ fn add(
 }
 
 /// Returns the execution ids of the instances in a group.
-async fn executions(connection: &Connection, ids: &[String]) -> Vec<Option<String>> {
+async fn executions(rest: &Rest, ids: &[String]) -> Vec<Option<Text>> {
     let read = async |id: &String| {
-        let instance = get_state(&mut durable_task_client(connection.clone()), id, false).await;
+        let instance = get_state(&mut rest.rpc(), id, false).await;
         instance.ok()?.execution_id
     };
     stream::iter(ids).map(read).buffered(READS_AT_ONCE).collect().await

@@ -1,16 +1,15 @@
 //! `durahub instance rewind` and `durahub instance reset`.
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::json;
 
-use super::ActionArgs;
-use super::preview::{parse_preview, preview_text, print};
+use super::preview::{preview_text, print};
+use super::{ActionArgs, ORCHESTRATIONS};
 use crate::api::actions::{ResetOptions, RewindOptions};
-use crate::api::model::{RepairOptions, RepairPreview};
-use crate::cli::connect::{Connection, Output, durable_task_client};
+use crate::api::model::RepairPreview;
+use crate::cli::connect::Output;
 use crate::cli::failure::Failure;
+use crate::cli::rest::Rest;
 use crate::cli::{confirm, output};
 
 const NO_STEP: &str = "No step runs again.";
@@ -39,25 +38,12 @@ pub(in crate::cli) struct ResetArgs {
     yes: bool,
 }
 
-/// Reads what a reset to the step `to` would do, or without `to` a rewind.
-async fn read_preview(
-    connection: &Connection,
-    id: &str,
-    to: Option<String>,
-    options: RepairOptions,
-) -> anyhow::Result<RepairPreview> {
-    let request =
-        own::PreviewRepairRequest { instance_id: id.to_owned(), to, options: Some(options) };
-    parse_preview(InstanceServiceClient::new(connection.clone()).preview_repair(request).await)
-}
-
-pub(super) async fn rewind(
-    connection: Connection,
-    output: Output,
-    args: RewindArgs,
-) -> anyhow::Result<()> {
+pub(super) async fn rewind(rest: &Rest, output: Output, args: RewindArgs) -> anyhow::Result<()> {
     let RewindArgs { action: ActionArgs { id, options }, dry_run, yes } = args;
-    let mut preview = read_preview(&connection, &id, None, options.repair_options()).await?;
+    let plan = rest.get(&[ORCHESTRATIONS, &id, "preview"]).with("undoAnyway", options.undo_anyway);
+    let plan =
+        plan.with("repeatFailed", options.repeat_failed).with("shiftTimers", options.shift_timers);
+    let mut preview: RepairPreview = plan.read().await?;
     if dry_run {
         return print(&preview, output, NO_STEP);
     }
@@ -67,7 +53,7 @@ pub(super) async fn rewind(
         confirm::ask("A handler has run, and may have undone steps. Rewind anyway?", "rewind")?;
     }
     let request = options.into_wire(id.clone());
-    durable_task_client(connection).rewind_instance(request).await.map_err(Failure::from)?;
+    rest.rpc().rewind_instance(request).await.map_err(Failure::from)?;
     warnings.iter().for_each(|warning| output::note(warning));
     let result = format!("{}{}: rewound\n", preview_text(&preview), output::escape_controls(&id));
     match output {
@@ -76,14 +62,10 @@ pub(super) async fn rewind(
     }
 }
 
-pub(super) async fn reset(
-    connection: Connection,
-    output: Output,
-    args: ResetArgs,
-) -> anyhow::Result<()> {
+pub(super) async fn reset(rest: &Rest, output: Output, args: ResetArgs) -> anyhow::Result<()> {
     let ActionArgs { id: instance_id, options } = args.action;
-    let step = Some(options.to.clone());
-    let preview = read_preview(&connection, &instance_id, step, options.repair_options()).await?;
+    let call = rest.post(&[ORCHESTRATIONS, &instance_id, "reset"]);
+    let preview: RepairPreview = call.clone().with("dryRun", true).body(&options).read().await?;
     print(&preview, output, NO_STEP)?;
     if args.dry_run {
         return Ok(());
@@ -100,8 +82,8 @@ pub(super) async fn reset(
         confirm::ask(&question, "reset")?;
     }
     let (to, revision) = (to.unwrap_or_default(), Some(preview.revision));
-    let request = ResetOptions { to, revision, ..options }.into_wire(instance_id);
-    InstanceServiceClient::new(connection).reset_instance(request).await.map_err(Failure::from)?;
+    // The preview has shown the warnings.
+    call.body(ResetOptions { to, revision, ..options }).send().await?;
     match output {
         Output::Table => output::print(&format!("{id}: {result}\n")),
         Output::Json => Ok(()),

@@ -1,16 +1,18 @@
 //! Commands that show the steps of an instance, and that change one. They print the JSON of the REST API.
 
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::instance_control_service_client::InstanceControlServiceClient;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use serde_json::json;
 
-use super::preview::{parse_preview, preview_text, print};
-use crate::api::model::{ExecutionInfo, Items, Step, StepAction, StepKind, StepState};
-use crate::cli::connect::{Connection, Output};
+use super::ORCHESTRATIONS;
+use super::preview::{preview_text, print};
+use crate::api::model::{
+    ChangedStep, ExecutionInfo, Items, RepairPreview, Step, StepAction, StepKind, StepRequest,
+    StepState,
+};
+use crate::cli::connect::Output;
 use crate::cli::failure::Failure;
-use crate::cli::json::{self, cell, parse};
+use crate::cli::json::{self, cell};
+use crate::cli::rest::Rest;
 use crate::cli::values::parse_json;
 use crate::cli::{confirm, output};
 
@@ -64,26 +66,17 @@ fn step_row(step: &Step) -> [String; 6] {
             StepState::Completed if step.kind == StepKind::EventReceived => "delivered".to_owned(),
             state => json::name(state),
         },
-        json::time(step.scheduled_at),
+        output::time(step.scheduled_at),
         details.join(", "),
     ]
 }
 
 pub(in crate::cli) async fn read_steps(
-    connection: &Connection,
+    rest: &Rest,
     id: &str,
     execution: &str,
-) -> anyhow::Result<Vec<Step>> {
-    let (mut client, mut steps) = (InstanceServiceClient::new(connection.clone()), Vec::new());
-    loop {
-        let (instance_id, execution_id) = (id.to_owned(), execution.to_owned());
-        let request = own::ListStepsRequest { instance_id, execution_id, from: steps.len() as u32 };
-        let page: Items<Step> = parse(client.list_steps(request).await)?;
-        steps.extend(page.items);
-        if page.next.is_none() {
-            return Ok(steps);
-        }
-    }
+) -> Result<Vec<Step>, Failure> {
+    rest.get(&[ORCHESTRATIONS, id, "steps"]).with("execution", execution).read_all().await
 }
 
 pub(super) fn print_steps(steps: Vec<Step>, format: Output) -> anyhow::Result<()> {
@@ -95,11 +88,10 @@ pub(super) fn print_steps(steps: Vec<Step>, format: Output) -> anyhow::Result<()
 }
 
 pub(in crate::cli) async fn read_executions(
-    connection: &Connection,
+    rest: &Rest,
     id: &str,
-) -> anyhow::Result<Items<ExecutionInfo>> {
-    let request = own::ListExecutionsRequest { instance_id: id.to_owned() };
-    parse(InstanceServiceClient::new(connection.clone()).list_executions(request).await)
+) -> Result<Items<ExecutionInfo>, Failure> {
+    rest.get(&[ORCHESTRATIONS, id, "executions"]).read().await
 }
 
 pub(super) fn print_executions(list: &Items<ExecutionInfo>, format: Output) -> anyhow::Result<()> {
@@ -108,43 +100,30 @@ pub(super) fn print_executions(list: &Items<ExecutionInfo>, format: Output) -> a
     }
     output::print(&output::list(["EXECUTION", "STATUS", "UNTIL"], &list.items, |it| {
         let id = output::escape_controls(&it.execution_id);
-        [id, it.status_word().to_owned(), json::time(it.ended_at)]
+        [id, it.status_word().to_owned(), output::time(it.ended_at)]
     }))
 }
 
-pub(super) async fn control(
-    connection: Connection,
-    format: Output,
-    args: StepArgs,
-) -> anyhow::Result<()> {
-    let StepArgs { id, step, action, result, error, no_retry, dry_run, yes } = args;
+pub(super) async fn control(rest: &Rest, format: Output, args: StepArgs) -> anyhow::Result<()> {
+    let StepArgs { id, mut step, action, result, error, no_retry, dry_run, yes } = args;
     let (name, shown_id) = (action.name(), output::escape_controls(&id));
-    let mut request = own::ControlStepRequest {
-        instance_id: id.clone(),
-        step,
-        action: name.to_owned(),
-        result,
-        error,
-        no_retry,
-        revision: None,
-    };
+    let call = |step: &str| rest.post(&[ORCHESTRATIONS, &id, "steps", step, "control"]);
+    let mut request = StepRequest { result, error, no_retry, ..StepRequest::of(action) };
     if dry_run || (!yes && confirm::has_terminal()) {
-        let mut client = InstanceControlServiceClient::new(connection.clone());
-        let preview = parse_preview(client.preview_step(request.clone()).await)?;
+        let preview: RepairPreview =
+            call(&step).body(StepRequest { dry_run: true, ..request.clone() }).read().await?;
         if dry_run {
             return print(&preview, format, "No other step runs again.");
         }
         preview.check().map_err(Failure::from)?;
         preview_text(&preview).lines().for_each(output::progress);
         // The request must name the step that the preview has shown.
-        request.step = preview.step.map_or(request.step, |number| number.to_string());
+        step = preview.step.map_or(step, |number| number.to_string());
         request.revision = (action == StepAction::Drop).then_some(preview.revision);
-        confirm::ask(&format!("Apply {name} to step {} of {shown_id}?", request.step), "action")?;
+        confirm::ask(&format!("Apply {name} to step {step} of {shown_id}?"), "action")?;
     }
-    let answer = InstanceServiceClient::new(connection).control_step(request).await;
-    let own::ControlStepResponse { step, notes, is_next_attempt } =
-        answer.map_err(Failure::from)?.into_inner();
-    notes.iter().for_each(|note| output::note(note));
+    let ChangedStep { step, is_next_attempt, .. } =
+        call(&step).with("result", true).body(request).read().await?;
     let result = match action {
         _ if is_next_attempt => format!("the next attempt of step {step} will {name}"),
         StepAction::Resend => format!("step {step} was sent again"),

@@ -3,21 +3,22 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use durahub_proto::own::hold_service_client::HoldServiceClient;
-use durahub_proto::{own, wire};
+use data_encoding::BASE64;
+use durahub_proto::wire;
 
 use super::scheduler::Scheduler;
 use super::steps;
 use super::verdict::{Replay, Verdict, judge_termination};
-use crate::api::model::{StepKind, StepState};
-use crate::cli::connect::{Connection, MAX_MESSAGE, durable_task_client};
-use crate::cli::failure::Failure;
-use crate::cli::instance::{ending_in, explain, read_executions, read_steps};
+use crate::api::model::{HeldTurn, Instance, InstanceStatus, StepKind, StepState};
+
+use crate::cli::failure::{Failure, Reason};
+use crate::cli::instance::{ORCHESTRATIONS, read_executions, read_instance, read_steps};
+use crate::cli::rest::Rest;
 use crate::policy::hold_on::HoldOn;
 use crate::policy::past_inputs::omit_inputs;
 
 pub(super) struct Checker {
-    connection: Connection,
+    rest: Rest,
     scheduler: Scheduler,
     checks_previous_generation: bool,
     has_found_previous_generation: AtomicBool,
@@ -25,12 +26,12 @@ pub(super) struct Checker {
 
 impl Checker {
     pub(super) fn new(
-        connection: Connection,
+        rest: Rest,
         scheduler: Scheduler,
         checks_previous_generation: bool,
     ) -> Checker {
         let has_found_previous_generation = AtomicBool::new(false);
-        Checker { connection, scheduler, checks_previous_generation, has_found_previous_generation }
+        Checker { rest, scheduler, checks_previous_generation, has_found_previous_generation }
     }
 
     pub(super) fn has_found_previous_generation(&self) -> bool {
@@ -38,12 +39,16 @@ impl Checker {
     }
 
     /// Returns the first verdict that is not [`Verdict::Fits`].
-    pub(super) async fn check(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
+    pub(super) async fn check(&self, instance: &Instance) -> anyhow::Result<Verdict> {
         let id = &instance.instance_id;
         let events = self.read_history(id, None).await?;
-        let notes = explain(self.connection.clone(), id).await;
+        let (ending, hold) = match read_instance(&self.rest, id, false).await {
+            // The instance was purged after the list.
+            Err(failure) if failure.reason == Reason::NotFound => (None, None),
+            found => found.map(|it| (it.ending, it.hold))?,
+        };
         // The history lacks its end, but no worker will replay it.
-        if ending_in(&notes).is_some_and(|it| it.compensation_since.is_some()) {
+        if ending.is_some_and(|it| it.compensation_since.is_some()) {
             return Ok(Verdict::Fits);
         }
         let mut verdict = self.check_history(instance, events).await;
@@ -52,7 +57,7 @@ impl Checker {
                 "no worker has run it since its rewind or reset".to_owned(),
             ));
         }
-        if verdict == Verdict::Fits && !notes.hold_json.is_empty() {
+        if verdict == Verdict::Fits && hold.is_some() {
             verdict = self.check_held_turn(instance).await?;
         }
         if verdict == Verdict::Fits && self.checks_previous_generation {
@@ -61,7 +66,7 @@ impl Checker {
         Ok(verdict)
     }
 
-    async fn check_history(&self, instance: &own::Instance, events: Vec<Bytes>) -> Verdict {
+    async fn check_history(&self, instance: &Instance, events: Vec<Bytes>) -> Verdict {
         let Some(replay) = Replay::of(events) else { return Verdict::Fits };
         let mut verdict = self.run(instance, &replay, |actions| replay.judge(actions)).await;
         if let Some(probe) = replay.clone().with_termination()
@@ -80,13 +85,11 @@ impl Checker {
     }
 
     /// No history has the events of this turn, so code that still has the bug fits the history.
-    async fn check_held_turn(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
-        let request = own::GetHeldTurnRequest { instance_id: instance.instance_id.clone() };
-        let mut client =
-            HoldServiceClient::new(self.connection.clone()).max_decoding_message_size(MAX_MESSAGE);
-        let turn = client.get_held_turn(request).await.map_err(Failure::from)?.into_inner();
+    async fn check_held_turn(&self, instance: &Instance) -> anyhow::Result<Verdict> {
+        let turn: HeldTurn =
+            self.rest.get(&[ORCHESTRATIONS, &instance.instance_id, "held-turn"]).read().await?;
         let events = self.read_history(&instance.instance_id, Some(turn.execution_id)).await?;
-        if instance.status() == own::InstanceStatus::Suspended {
+        if instance.status == InstanceStatus::Suspended {
             return Ok(Verdict::Unchecked(
                 "it is suspended, so it has no held turn to run; resume it first".to_owned(),
             ));
@@ -96,41 +99,42 @@ impl Checker {
             return Ok(Verdict::Fits);
         }
         let past_events = Replay::of(events).map(|it| it.past_events).unwrap_or_default();
-        let replay =
-            Replay::of_turn(past_events, turn.new_events.into_iter().map(Bytes::from).collect());
+        let new_events =
+            turn.new_events.iter().map(|it| BASE64.decode(it.as_bytes()).map(Bytes::from));
+        let replay = Replay::of_turn(past_events, new_events.collect::<Result<_, _>>()?);
         Ok(self
             .run(instance, &replay, |it| replay.judge_held_turn(it, HoldOn(&turn.hold_on)))
             .await)
     }
 
-    async fn check_previous_generation(&self, instance: &own::Instance) -> anyhow::Result<Verdict> {
+    async fn check_previous_generation(&self, instance: &Instance) -> anyhow::Result<Verdict> {
         let id = &instance.instance_id;
-        let executions = read_executions(&self.connection, id).await?.items;
+        let executions = read_executions(&self.rest, id).await?.items;
         let Some(previous) = executions.into_iter().rfind(|it| it.continued_as_new) else {
             return Ok(Verdict::Fits);
         };
         self.has_found_previous_generation.store(true, Ordering::Relaxed);
-        let execution_id = Some(previous.execution_id);
-        let events = self.read_history(id, execution_id.clone()).await?;
+        let execution_id = previous.execution_id;
+        let events = self.read_history(id, Some(execution_id.clone())).await?;
         if events.is_empty() {
             return Ok(Verdict::Unchecked(
                 "its previous generation was deleted during the check".to_owned(),
             ));
         }
         let verdict =
-            self.check_history(&own::Instance { execution_id, ..instance.clone() }, events).await;
+            self.check_history(&Instance { execution_id, ..instance.clone() }, events).await;
         Ok(verdict.in_place("in the previous generation"))
     }
 
     /// Until the first turn after a repair, the history lacks the steps that the repair repeats.
     async fn awaits_turn_after_repair(&self, id: &str) -> bool {
-        let steps = read_steps(&self.connection, id, "").await.unwrap_or_default();
+        let steps = read_steps(&self.rest, id, "").await.unwrap_or_default();
         steps.iter().any(|step| step.kind == StepKind::Rewind && step.state == StepState::Queued)
     }
 
     async fn run(
         &self,
-        instance: &own::Instance,
+        instance: &Instance,
         replay: &Replay,
         judge: impl FnOnce(&[wire::OrchestratorAction]) -> Verdict,
     ) -> Verdict {
@@ -151,7 +155,7 @@ impl Checker {
             execution_id: execution.map(Into::into),
             ..Default::default()
         };
-        let mut client = durable_task_client(self.connection.clone());
+        let mut client = self.rest.rpc();
         let (mut chunks, mut events) =
             (client.stream_instance_history(request).await?.into_inner(), Vec::new());
         while let Some(mut chunk) = chunks.message().await? {

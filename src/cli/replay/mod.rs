@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -25,10 +23,13 @@ use tokio::time::Instant;
 use self::check::Checker;
 use self::scheduler::Scheduler;
 use self::verdict::Verdict;
-use super::connect::{Connection, HubArg, Output, ServerArgs};
+use super::connect::{HubArg, Output, ServerArgs};
 use super::failure::{Failure, Reason};
+use super::instance::ORCHESTRATIONS;
 use super::output;
+use super::rest::Rest;
 use super::values::filter_text;
+use crate::api::model::Instance;
 use crate::auth;
 use crate::input::duration;
 use crate::telemetry::logs;
@@ -72,8 +73,8 @@ pub(super) struct ReplayArgs {
 
 pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
     let task_hub = args.server.task_hub(&args.hub)?;
-    let connection = args.server.connect(Some(&task_hub)).await?;
-    let instances = list(connection.clone(), &filter_text(&args.words)).await?;
+    let rest = args.server.open(&task_hub).await?;
+    let instances = list(&rest, &filter_text(&args.words)).await?;
     if instances.is_empty() {
         let text = format!("no instance of task hub {task_hub} matches, so nothing is checked");
         if args.fail_if_empty {
@@ -101,7 +102,7 @@ pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
 
     let mut verdicts =
         vec![Verdict::Unchecked("no worker has answered".to_owned()); instances.len()];
-    let checker = Checker::new(connection, scheduler, args.previous_generation);
+    let checker = Checker::new(rest, scheduler, args.previous_generation);
     let checks = instances.iter().enumerate().map(|(index, instance)| {
         let check = checker.check(instance);
         async move { (index, check.await) }
@@ -141,45 +142,28 @@ fn parse_secret(text: &str) -> Result<String, String> {
     }
 }
 
-async fn list(connection: Connection, query: &str) -> Result<Vec<own::Instance>, Failure> {
-    use own::InstanceStatus::{Pending, Running, Suspended};
+async fn list(rest: &Rest, query: &str) -> Result<Vec<Instance>, Failure> {
+    let list_with = async |words: &str| -> Result<Vec<Instance>, Failure> {
+        let search = rest.get(&[ORCHESTRATIONS]).with("q", format!("{words} {query}"));
+        search.with("oldestFirst", true).read_all().await
+    };
     let lower_case = query.to_lowercase();
     let has_word = |start| lower_case.split_whitespace().any(|word| word.starts_with(start));
     if ["status:", "ended:", "error:"].into_iter().any(has_word) {
-        return list_with(connection, query, &[]).await;
+        return list_with("").await;
     }
     if has_word("held:") {
-        return list_with(connection, query, &[Pending, Running, Suspended]).await;
+        return list_with("status:pending,running,suspended").await;
     }
     // An instance that is held in its first turn is still pending.
-    let held = list_with(connection.clone(), &format!("{query} held:yes"), &[Pending]).await?;
-    let mut instances = list_with(connection, query, &[Running, Suspended]).await?;
+    let held = list_with("status:pending held:yes").await?;
+    let mut instances = list_with("status:running,suspended").await?;
     let listed: BTreeSet<_> = instances.iter().map(|it| it.instance_id.clone()).collect();
     instances.extend(held.into_iter().filter(|it| !listed.contains(&it.instance_id)));
     Ok(instances)
 }
 
-async fn list_with(
-    connection: Connection,
-    query: &str,
-    statuses: &[own::InstanceStatus],
-) -> Result<Vec<own::Instance>, Failure> {
-    let statuses = statuses.iter().map(|it| (*it).into()).collect();
-    let filter = own::InstanceFilter { statuses, query: query.to_owned(), ..Default::default() };
-    let mut request =
-        own::ListInstancesRequest { filter: Some(filter), page_size: 1000, ..Default::default() };
-    let (mut client, mut instances) = (InstanceServiceClient::new(connection), Vec::new());
-    loop {
-        let page = client.list_instances(request.clone()).await?.into_inner();
-        instances.extend(page.instances);
-        if page.next_after.is_empty() {
-            return Ok(instances);
-        }
-        request.after = page.next_after;
-    }
-}
-
-fn report(format: Output, instances: &[own::Instance], verdicts: &[Verdict]) -> anyhow::Result<()> {
+fn report(format: Output, instances: &[Instance], verdicts: &[Verdict]) -> anyhow::Result<()> {
     let (mut broken, mut unchecked) = (Vec::new(), Vec::new());
     for (instance, verdict) in instances.iter().zip(verdicts) {
         match verdict {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use durahub_proto::{Extensions, own, wire};
+use durahub_proto::{Extensions, wire};
 use futures::future::{BoxFuture, Ready, ready};
 use futures::{FutureExt as _, stream};
 use parking_lot::Mutex;
@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::verdict::Replay;
+use crate::api::model::Instance;
 
 /// The SDKs accept messages of 4 MiB (R1.23). A worker must request a history above this size separately.
 const HISTORY_BYTES: usize = (4 << 20) - (128 << 10);
@@ -37,14 +38,17 @@ struct Worker {
 }
 
 impl Worker {
-    fn accepts(&self, instance: &own::Instance) -> bool {
+    fn accepts(&self, instance: &Instance) -> bool {
         let filters =
             self.request.work_item_filters.as_ref().filter(|it| **it != Default::default());
         filters.is_none_or(|filters| {
             filters.orchestrations.iter().any(|it| {
                 it.name.to_lowercase() == instance.name.to_lowercase()
                     && (it.versions.is_empty()
-                        || it.versions.iter().any(|it| it == instance.version()))
+                        || it
+                            .versions
+                            .iter()
+                            .any(|it| it == instance.version.as_deref().unwrap_or_default()))
             })
         })
     }
@@ -78,7 +82,7 @@ impl Scheduler {
     }
 
     /// Waits for a worker, and returns its answer to a history.
-    pub(super) async fn answer(&self, instance: &own::Instance, replay: &Replay) -> Answer {
+    pub(super) async fn answer(&self, instance: &Instance, replay: &Replay) -> Answer {
         let id = &instance.instance_id;
         let is_open = |worker: &Worker| !worker.items.is_closed();
         let mut workers = self.workers.subscribe();
@@ -99,7 +103,7 @@ impl Scheduler {
         }
         let turn = wire::OrchestratorRequest {
             instance_id: id.clone(),
-            execution_id: instance.execution_id.as_deref().map(Into::into),
+            execution_id: Some(instance.execution_id.as_str().into()),
             past_events: if is_long { Vec::new() } else { replay.past_events.clone() },
             new_events: replay.new_events.clone(),
             requires_history_streaming: is_long,

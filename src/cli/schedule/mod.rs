@@ -5,16 +5,17 @@ mod show;
 
 use clap::{Args, Subcommand};
 use durahub_proto::ErrorReason;
-use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
-use durahub_proto::own::{self, Overlap};
 use serde_json::json;
 use tonic::Code;
 
-use self::settings::{Settings, overlap_parser, to_nanos};
+use self::settings::{Settings, overlap_parser};
 use super::connect::{ChangesData, Output, ServerArgs};
 use super::failure::{Failure, Reason};
+use super::json::cell;
 use super::output;
+use super::rest::Rest;
 use super::values::Boundary;
+use crate::api::model::{AddedRuns, BackfillRequest, Overlap, ScheduleSettings, ServerSchedule};
 use crate::input::cron;
 
 const EXAMPLES: &str = r#"Examples:
@@ -92,12 +93,6 @@ pub(super) struct Name {
     name: String,
 }
 
-impl From<Name> for own::ScheduleName {
-    fn from(Name { name }: Name) -> own::ScheduleName {
-        own::ScheduleName { name }
-    }
-}
-
 impl ChangesData for ScheduleCommand {
     fn changes_data(&self) -> bool {
         !matches!(self, ScheduleCommand::List | ScheduleCommand::Get(_))
@@ -111,82 +106,60 @@ pub(super) async fn run(
     task_hub: &str,
 ) -> anyhow::Result<()> {
     let format = server.output;
-    let mut rpc = ScheduleServiceClient::new(server.connect(Some(task_hub)).await?);
-    let schedule = match command {
+    let rest =
+        Rest::new(server.connect(Some(task_hub)).await?, &["hubs", task_hub, "server-schedules"]);
+    let read = async |name: &str| rest.get(&[name]).read::<ServerSchedule>().await;
+    // The schedule itself has the warnings of a change, so the changes print none.
+    let name = match command {
         ScheduleCommand::Create { name, settings, paused } => {
-            let overlap = Overlap::FOR_NEW_SCHEDULES.into();
-            let names_overlap = settings.names_overlap();
-            let spec = Some(settings.apply(own::ScheduleSpec { overlap, ..Default::default() })?);
-            let request = own::PutScheduleRequest {
-                name: name.clone(),
-                spec: spec.clone(),
-                revision: Some(0),
-                is_paused: paused,
-            };
-            match rpc.put_schedule(request).await {
-                Err(status) if server.idempotent && status.code() == Code::AlreadyExists => {
-                    let old = rpc.get_schedule(own::ScheduleName { name }).await;
-                    let stored = old.as_ref().ok().and_then(|old| old.get_ref().spec.as_ref());
-                    let mut wanted = spec.and_then(|spec| cron::normalize(spec).ok());
-                    if let (Some(wanted), Some(stored), false) =
-                        (&mut wanted, stored, names_overlap)
-                    {
-                        wanted.overlap = stored.overlap;
-                    }
-                    Failure::from(status).unless(stored.is_some() && stored == wanted.as_ref())?;
-                    old
+            let settings = settings.apply(Default::default())?;
+            let call =
+                rest.call("PUT", &[&name]).with("onlyIfMissing", true).with("paused", paused);
+            match call.body(&settings).send().await {
+                Err(failure) if server.idempotent && failure.code == Some(Code::AlreadyExists) => {
+                    failure.unless(
+                        read(&name).await.is_ok_and(|old| is_same(old.settings, settings)),
+                    )?;
                 }
-                created => created,
+                created => drop(created?),
             }
+            name
         }
         ScheduleCommand::Update { name, settings, unset } => {
-            let old = rpc.get_schedule(own::ScheduleName { name: name.clone() }).await;
-            let old = old.map_err(Failure::from)?.into_inner();
-            let spec = Some(settings.apply(settings::unset(old.spec.unwrap_or_default(), &unset))?);
-            rpc.put_schedule(own::PutScheduleRequest {
-                name,
-                spec,
-                revision: Some(old.revision),
-                is_paused: false,
-            })
-            .await
+            let old = read(&name).await?;
+            let settings =
+                settings.apply(settings::unset(old.settings.without_defaults(), &unset))?;
+            rest.call("PUT", &[&name]).with("revision", old.revision).body(settings).send().await?;
+            name
         }
-        ScheduleCommand::Get(name) => rpc.get_schedule(own::ScheduleName::from(name)).await,
-        ScheduleCommand::Pause(name) => rpc.pause_schedule(own::ScheduleName::from(name)).await,
-        ScheduleCommand::Resume(name) => rpc.resume_schedule(own::ScheduleName::from(name)).await,
-        ScheduleCommand::List => {
-            let (mut schedules, mut after) = (Vec::new(), String::new());
-            loop {
-                let page =
-                    rpc.list_schedules(own::ListSchedulesRequest { after, page_size: 0 }).await;
-                let page = page.map_err(Failure::from)?.into_inner();
-                schedules.extend(page.schedules);
-                after = page.next_after;
-                if after.is_empty() {
-                    return show::print_list(format, &schedules);
-                }
-            }
+        ScheduleCommand::Get(Name { name }) => name,
+        ScheduleCommand::Pause(Name { name }) => {
+            rest.post(&[&name, "pause"]).send().await.map(|_| name)?
         }
+        ScheduleCommand::Resume(Name { name }) => {
+            rest.post(&[&name, "resume"]).send().await.map(|_| name)?
+        }
+        ScheduleCommand::List => return show::print_list(format, &rest.get(&[]).read_all().await?),
         ScheduleCommand::Trigger { name, overlap } => {
-            let request = own::TriggerScheduleRequest { name, overlap: overlap.map(Into::into) };
-            let runs = rpc.trigger_schedule(request).await.map_err(Failure::from)?.into_inner();
+            let runs: AddedRuns =
+                rest.post(&[&name, "trigger"]).body(json!({ "overlap": overlap })).read().await?;
             let unchanged = "the previous run has not ended, so the schedule has skipped this run; see --overlap";
             let text =
                 if runs.started > 0 { "has started" } else { "starts after the previous run" };
-            return print_runs(format, &runs, &format!("{} {text}", runs.instance_id), unchanged);
+            return print_runs(
+                format,
+                &runs,
+                &format!("{} {text}", cell(&runs.instance_id)),
+                unchanged,
+            );
         }
         ScheduleCommand::Backfill { name, from, to, at_once } => {
-            let schedule = rpc.get_schedule(own::ScheduleName { name: name.clone() }).await;
-            let spec = schedule.map_err(Failure::from)?.into_inner().spec.unwrap_or_default();
-            from.warn("--from", false, spec.zone_name());
-            to.warn("--to", true, spec.zone_name());
-            let request = own::BackfillScheduleRequest {
-                name,
-                from: to_nanos(from.time),
-                to: to_nanos(to.time),
-                at_once,
-            };
-            let runs = rpc.backfill_schedule(request).await.map_err(Failure::from)?.into_inner();
+            let zone = read(&name).await?.settings.zone.unwrap_or_default();
+            from.warn("--from", false, &zone);
+            to.warn("--to", true, &zone);
+            let request =
+                BackfillRequest { from: from.time.into(), to: Some(to.time.into()), at_once };
+            let runs: AddedRuns = rest.post(&[&name, "backfill"]).body(request).read().await?;
             let mut text =
                 format!("runs started: {}; runs that wait: {}", runs.started, runs.waiting);
             if runs.existing > 0 {
@@ -200,11 +173,9 @@ pub(super) async fn run(
             );
         }
         ScheduleCommand::Delete(Name { name }) => {
-            if let Err(status) = rpc.delete_schedule(own::ScheduleName { name: name.clone() }).await
-            {
-                let is_gone =
-                    ErrorReason::stated_in(&status) == Some(ErrorReason::ScheduleNotFound);
-                Failure::from(status).unless(server.idempotent && is_gone)?;
+            if let Err(failure) = rest.call("DELETE", &[&name]).send().await {
+                let is_gone = failure.error_reason == Some(ErrorReason::ScheduleNotFound);
+                failure.unless(server.idempotent && is_gone)?;
             }
             return match format {
                 Output::Table => output::print(&format!("schedule {name} deleted\n")),
@@ -212,26 +183,28 @@ pub(super) async fn run(
             };
         }
     };
-    let schedule = schedule.map_err(Failure::from)?.into_inner();
-    schedule.spec.iter().flat_map(cron::warnings).for_each(|warning| output::note(&warning));
+    let schedule = read(&name).await?;
+    schedule.warnings.iter().for_each(|warning| output::note(warning));
     show::print_schedule(format, &schedule)
 }
 
+/// Whether a stored schedule has the wanted settings. Without `--overlap`, any rule is wanted.
+fn is_same(stored: ScheduleSettings, mut wanted: ScheduleSettings) -> bool {
+    wanted.overlap = wanted.overlap.or(stored.overlap);
+    let [stored, wanted] = [stored, wanted].map(|it| cron::normalize(it.without_defaults().into()));
+    stored.is_ok() && stored == wanted
+}
+
 /// Prints `text`, or fails with the message `unchanged` if the request has no run.
-fn print_runs(
-    format: Output,
-    runs: &own::AddedRuns,
-    text: &str,
-    unchanged: &str,
-) -> anyhow::Result<()> {
-    let own::AddedRuns { started, waiting, existing, instance_id, .. } = runs;
+fn print_runs(format: Output, runs: &AddedRuns, text: &str, unchanged: &str) -> anyhow::Result<()> {
+    let AddedRuns { started, waiting, existing, instance_id, .. } = runs;
     match format {
         _ if started + waiting + existing == 0 => {
             Err(Failure::new(Reason::Unchanged, unchanged).into())
         }
         Output::Table => output::print(&format!("{text}\n")),
         Output::Json => output::print_json(
-            &json!({ "started": started, "waiting": waiting, "existing": existing, "instanceId": instance_id }),
+            &json!({ "started": started, "waiting": waiting, "existing": existing, "instanceId": instance_id.as_deref().unwrap_or_default() }),
         ),
     }
 }

@@ -2,12 +2,13 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use durahub_proto::own::{Overlap, ScheduleSpec};
+
 use prost_types::Timestamp;
 
+use crate::api::model::{Overlap, ScheduleSettings, Time};
 use crate::cli::instance::Input;
 use crate::cli::values::{Boundary, parse_tag};
-use crate::input::{cron, duration};
+use crate::input::{choice, cron, duration};
 
 /// The settings that `--unset` can remove.
 pub(super) const OPTIONAL: [&str; 8] =
@@ -62,58 +63,50 @@ pub(in crate::cli) struct Settings {
 }
 
 impl Settings {
-    pub(super) fn names_overlap(&self) -> bool {
-        self.overlap.is_some()
-    }
-
-    pub(super) fn apply(self, old: ScheduleSpec) -> anyhow::Result<ScheduleSpec> {
+    pub(super) fn apply(self, old: ScheduleSettings) -> anyhow::Result<ScheduleSettings> {
         let has_times = !self.cron.is_empty() || !self.every.is_empty();
         // Intervals count from the first time, and a fraction of a second would appear in each instance id.
-        let in_seconds = |it: &Boundary| to_nanos(Timestamp { nanos: 0, ..it.time });
-        let spec = ScheduleSpec {
+        let in_seconds = |it: &Boundary| Time::from(Timestamp { nanos: 0, ..it.time });
+        let settings = ScheduleSettings {
             cron: if has_times { self.cron } else { old.cron },
             every_seconds: if has_times { self.every } else { old.every_seconds },
-            zone: self.zone.unwrap_or(old.zone),
-            jitter_seconds: self.jitter.unwrap_or(old.jitter_seconds),
-            first: self.first.as_ref().map(in_seconds).or(old.first),
-            last: self.last.as_ref().map(in_seconds).or(old.last),
-            overlap: self.overlap.map_or(old.overlap, Into::into),
+            zone: self.zone.or(old.zone),
+            jitter_seconds: self.jitter.or(old.jitter_seconds),
+            first_at: self.first.as_ref().map(in_seconds).or(old.first_at),
+            last_at: self.last.as_ref().map(in_seconds).or(old.last_at),
+            overlap: self.overlap.or(old.overlap),
             catch_up_seconds: self.catch_up.or(old.catch_up_seconds),
             orchestration: self.start.unwrap_or(old.orchestration),
             version: self.version_name.or(old.version),
             input: self.input.payload()?.map(String::from).or(old.input),
             tags: if self.tag.is_empty() { old.tags } else { self.tag.into_iter().collect() },
         };
-        if let Ok(normal) = cron::normalize(spec.clone()) {
+        if let Ok(normal) = cron::normalize(settings.clone().into()) {
             self.first.inspect(|it| it.warn("--first", false, normal.zone_name()));
             self.last.inspect(|it| it.warn("--last", true, normal.zone_name()));
         }
-        Ok(spec)
+        Ok(settings)
     }
 }
 
 /// Removes the settings with these names, which come from [`OPTIONAL`].
-pub(super) fn unset(mut spec: ScheduleSpec, names: &[String]) -> ScheduleSpec {
+pub(super) fn unset(mut settings: ScheduleSettings, names: &[String]) -> ScheduleSettings {
     for name in names {
         match name.to_lowercase().as_str() {
-            "first" => spec.first = None,
-            "last" => spec.last = None,
-            "input" => spec.input = None,
-            "version-name" => spec.version = None,
-            "zone" => spec.zone.clear(),
-            "jitter" => spec.jitter_seconds = 0,
-            "catch-up" => spec.catch_up_seconds = None,
-            _ => spec.tags.clear(),
+            "first" => settings.first_at = None,
+            "last" => settings.last_at = None,
+            "input" => settings.input = None,
+            "version-name" => settings.version = None,
+            "zone" => settings.zone = None,
+            "jitter" => settings.jitter_seconds = None,
+            "catch-up" => settings.catch_up_seconds = None,
+            _ => settings.tags.clear(),
         }
     }
-    spec
+    settings
 }
 
 pub(super) fn overlap_parser() -> impl TypedValueParser<Value = Overlap> {
     PossibleValuesParser::new(Overlap::ALL.map(Overlap::name))
-        .map(|name| Overlap::named(&name.to_lowercase()).unwrap_or_default())
-}
-
-pub(super) fn to_nanos(time: Timestamp) -> i64 {
-    time.seconds.saturating_mul(1_000_000_000).saturating_add(time.nanos.into())
+        .try_map(|name| choice::one_of(&name, &Overlap::ALL, Overlap::name))
 }

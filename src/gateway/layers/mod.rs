@@ -142,7 +142,10 @@ impl GuardedConnection {
                 deadline::end_after(time, pin!(throttle.limit(rule, request, respond))).await
             })
         };
-        let mut response = authorizer.authorize_call(rule, request, limited).await;
+        let mut response = match rule {
+            None if request.uri().path().starts_with("/durahub.v1.") => other_version().into_http(),
+            _ => authorizer.authorize_call(rule, request, limited).await,
+        };
         // A proxy also answers `UNAVAILABLE` if the node has executed the call (R10.7).
         if response.headers().get("grpc-status").is_some_and(|code| code == "14") {
             response.headers_mut().insert("durahub-not-executed", HeaderValue::from_static("1"));
@@ -156,6 +159,14 @@ impl GuardedConnection {
         }
         response
     }
+}
+
+/// The error for one of Durahub's own calls that this version does not have.
+fn other_version() -> Status {
+    Status::unimplemented(
+        "the server has another version than this client, and does not have this call; use the durahub binary of the server's \
+         version, or the REST API",
+    )
 }
 
 /// A probe and an operator need a quick answer most when the node is overloaded. A worker must not wait behind new work.

@@ -8,7 +8,7 @@ use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::model::{Cluster, ClusterChange, Time};
+use crate::api::model::{AdvanceTime, AdvancedTime, Cluster, ClusterChange, Time};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -17,6 +17,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(drain_node))
         .routes(routes!(undrain_node))
         .routes(routes!(transfer_leader))
+        .routes(routes!(advance_time))
 }
 
 /// The caller of the request.
@@ -74,4 +75,13 @@ async fn transfer_leader(request: ApiRequest) -> Result<StatusCode, Problem> {
         node: request.json::<LeadRequest>()?.node,
     };
     request.apply_without_answer(change).await
+}
+
+/// Moves the clock of a server for tests forward.
+///
+/// The clock stops at each timer on the way, until its work is done. A server that keeps its data refuses the request.
+#[utoipa::path(post, path = "/time/advance", tag = "Cluster", request_body = AdvanceTime,
+    responses((status = 200, body = AdvancedTime)))]
+async fn advance_time(request: ApiRequest) -> Answer<AdvancedTime> {
+    Ok(Json(request.apply(request.json::<AdvanceTime>()?).await?))
 }

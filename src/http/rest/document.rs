@@ -89,6 +89,7 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
         json!({ "type": "string" }),
         json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
     );
+    let switch = json!({ "type": "boolean" });
     let one_of = |values: &[&str]| json!({ "type": "string", "enum": values });
     match name {
         "hub" => (
@@ -134,18 +135,33 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
             "Default without `q`: one hour ago.",
         ),
         "range" => (one_of(&["1h", "24h"]), "Default: `1h`."),
-        "recursive" => (json!({ "type": "boolean" }), "Includes all descendants."),
+        "recursive" => (switch, "Includes all descendants."),
         "startOver" | "repeatFailed" | "shiftTimers" | "toEnd" | "undoAnyway" => {
-            (json!({ "type": "boolean" }), "The option of the change that this request shows.")
+            (switch, "The option of the change that this request shows.")
         }
         "dropEvents" => (text, "The option of a reset, with commas between its entries."),
-        "onlyIfMissing" => (json!({ "type": "boolean" }), "Fails with 409 if the name is in use."),
+        "onlyIfMissing" => (switch, "Fails with 409 if the name is in use."),
         "paused" => (
-            json!({ "type": "boolean" }),
-            "The limit is paused, and gets its numbers at the next resume.",
+            switch,
+            "The limit is paused, and gets its numbers at the next resume. A schedule is paused only if it is new.",
         ),
+        "revision" => (
+            json!({ "type": "integer", "minimum": 0 }),
+            "Fails with 409 unless the schedule still has this field `revision`.",
+        ),
+        "dryRun" => (switch, "Only shows what the request would do."),
+        "prune" => (switch, "Removes all entries that the file lacks."),
+        "allowDeletion" => {
+            (switch, "Confirms a change that can delete data, such as a shorter retention.")
+        }
+        "result" => (switch, "The answer has a body that says what has happened."),
+        "payloads" => (switch, "The items have their whole payloads, but no cause, retry or hold."),
+        "oldestFirst" => (switch, "Reverses a list by time."),
+        "current" => {
+            (switch, "Waits for a quorum, so that the list has every change that was made before.")
+        }
         "waiting" => (
-            json!({ "type": "boolean" }),
+            switch,
             "Whether the operations end too, so that their callers get a failure. Both values refuse a locked entity.",
         ),
         "call" => (text, "The field `callId` of the call."),
@@ -154,10 +170,9 @@ fn describe(name: &str, is_in_path: bool) -> (Value, &'static str) {
             "`wait=SECONDS` waits this long for the result, at most for 600 seconds.",
         ),
         "If-None-Match" => (text, "The header `ETag` of the last answer, also of a 404."),
-        "values" => (
-            json!({ "type": "boolean" }),
-            "Adds each payload as a JSON value, such as `outputValue` beside `output`.",
-        ),
+        "values" => {
+            (switch, "Adds each payload as a JSON value, such as `outputValue` beside `output`.")
+        }
         "Idempotency-Key" => (text, "A repeated request with the same key has no further effect."),
         // `tests/tools/dashboard` fails on a parameter without a description.
         _ => (text, ""),

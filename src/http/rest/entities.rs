@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
@@ -13,7 +13,9 @@ use crate::api::changes::{
     CallEntity, CallRequest, ChangeSdkSchedule, DeleteEntity, PurgeEntity, SignalEntity,
     SignalRequest,
 };
-use crate::api::model::{Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange};
+use crate::api::model::{
+    DeletedEntity, Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange,
+};
 
 /// Time for which a call without the header `Prefer` waits. Many proxies end a request after a minute.
 const CALL_WAIT: Duration = Duration::from_secs(30);
@@ -54,15 +56,20 @@ async fn get_entity(mut request: ApiRequest) -> Result<Response, Problem> {
 
 /// Deletes the state of an entity.
 ///
-/// Without the parameter `waiting`, this also works under a lock. The lock and the waiting operations then remain.
+/// Without the parameters `waiting` and `result`, this also works under a lock. The lock and the waiting operations then remain.
 #[utoipa::path(delete, path = "/hubs/{hub}/entities/{id}", tag = "Entities",
-    params(("waiting", Query)), responses((status = 204)))]
-async fn purge_entity(request: ApiRequest) -> Result<StatusCode, Problem> {
+    params(("waiting", Query), ("result", Query)), responses((status = 204), (status = 200, body = DeletedEntity)))]
+async fn purge_entity(request: ApiRequest) -> Result<Response, Problem> {
     let id = request.id();
-    if request.query.optional("waiting").is_none() {
-        return request.apply_without_answer(PurgeEntity { id }).await;
+    if !request.query.has("waiting") && !request.switch("result")? {
+        return Ok(request.apply_without_answer(PurgeEntity { id }).await?.into_response());
     }
-    request.apply_without_answer(DeleteEntity { id, waiting: request.switch("waiting")? }).await
+    request
+        .apply_with_optional_answer(
+            StatusCode::OK,
+            DeleteEntity { id, waiting: request.switch("waiting")? },
+        )
+        .await
 }
 
 /// Sends an operation to an entity.

@@ -12,8 +12,8 @@ use crate::api::Call;
 use crate::api::changes::{ChangeSettings, CreateHub, DeleteHub};
 use crate::api::hub_settings::retention_values;
 use crate::api::model::{
-    Backlog, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange, TaskHub,
-    Time, UnclaimedName, Worker,
+    Backlog, Count, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange,
+    TaskHub, Time, UnclaimedName, Work, Worker,
 };
 use crate::input::time::{Direction, TimeReader};
 
@@ -23,6 +23,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(get_hub, create_hub, delete_hub))
         .routes(routes!(set_retention))
         .routes(routes!(set_settings))
+        .routes(routes!(preview_settings))
+        .routes(routes!(get_work))
         .routes(routes!(list_workers))
         .routes(routes!(list_unclaimed_names))
         .routes(routes!(list_refused_names))
@@ -61,8 +63,11 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u
 }
 
 /// Lists the task hubs that the caller may view.
-#[utoipa::path(get, path = "/hubs", tag = "Task hubs", responses((status = 200, body = Items<TaskHub>)))]
+#[utoipa::path(get, path = "/hubs", tag = "Task hubs", params(("current", Query)), responses((status = 200, body = Items<TaskHub>)))]
 async fn list_hubs(request: ApiRequest) -> Answer<Items<TaskHub>> {
+    if request.switch("current")? {
+        request.caller.backend.api.catch_up_with_hubs().await?;
+    }
     Ok(Json(request.caller.hubs().into()))
 }
 
@@ -112,6 +117,23 @@ async fn set_settings(request: ApiRequest) -> Result<StatusCode, Problem> {
     request
         .apply_without_answer(ChangeSettings { call: Call::SetSettings, values: request.json()? })
         .await
+}
+
+/// Counts the instances and entities that retention would delete at once with these settings.
+///
+/// The request changes nothing.
+#[utoipa::path(post, path = "/hubs/{hub}/settings/preview", tag = "Task hubs",
+    request_body(content = BTreeMap<String, String>, example = json!({ "keep-completed": "30d" })),
+    responses((status = 200, body = Count)))]
+async fn preview_settings(request: ApiRequest) -> Answer<Count> {
+    let values = request.json()?;
+    Ok(Json(Box::pin(request.hub().await?.count_expiring(&values)).await?))
+}
+
+/// Returns the workers, the work that none of them accepts, and the number of running work items.
+#[utoipa::path(get, path = "/hubs/{hub}/work", tag = "Workers", responses((status = 200, body = Work)))]
+async fn get_work(request: ApiRequest) -> Answer<Work> {
+    Ok(Json(Box::pin(request.hub().await?.work()).await))
 }
 
 /// Lists the workers that are connected to any node.

@@ -10,14 +10,15 @@ use super::conditional::with_tag;
 use super::request::{ApiRequest, invalid};
 use super::waits::{Started, Waited};
 use super::{Answer, Problem, Routes};
+use crate::api::Call;
 use crate::api::actions::{
     ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ReasonRequest, RestartOptions,
     TerminateOptions,
 };
 use crate::api::changes::{EventRequest, InstanceAction, SendEvent, StartInstance, StartRequest};
 use crate::api::model::{
-    Action, Count, HistoryEvent, Instance, InstancePage, Items, SentEvent, Step, StepDetails,
-    StepKind, WaitingReason, Watched as _,
+    Action, Count, HeldTurn, HistoryEvent, Instance, InstancePage, Items, RetentionNote,
+    SearchOptions, SentEvent, Step, StepDetails, StepKind, WaitingReason, Watched as _,
 };
 use crate::http::{download, export};
 
@@ -28,6 +29,8 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(count_orchestrations))
         .routes(routes!(export_orchestrations))
         .routes(routes!(list_waiting_reasons))
+        .routes(routes!(explain_retention))
+        .routes(routes!(get_held_turn))
         .routes(routes!(list_steps))
         .routes(routes!(get_step))
         .routes(routes!(list_children))
@@ -44,11 +47,17 @@ pub(super) fn routes() -> Routes {
 
 /// Lists the orchestrations that match a filter, newest first.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations", tag = "Orchestrations",
-    params(("q", Query), ("limit", Query), ("page", Query)), responses((status = 200, body = InstancePage)))]
+    params(("q", Query), ("limit", Query), ("page", Query), ("oldestFirst", Query), ("payloads", Query)),
+    responses((status = 200, body = InstancePage)))]
 async fn list_orchestrations(request: ApiRequest) -> Answer<InstancePage> {
     let (query, page) = (request.query.get("q"), request.query.get("page"));
     let hub = request.hub().await?;
-    let found = hub.search(query, page, request.limit()?, None).await?;
+    let options = SearchOptions {
+        oldest_first: request.switch("oldestFirst")?,
+        payloads: request.switch("payloads")?,
+        newest: None,
+    };
+    let found = hub.search(query, page, request.limit()?, options).await?;
     let notes = hub.filter_notes(query, page.is_empty() && found.items.is_empty()).await;
     Ok(Json(InstancePage { notes, ..found }))
 }
@@ -150,6 +159,22 @@ async fn list_waiting_reasons(request: ApiRequest) -> Answer<Items<WaitingReason
     Ok(Json(hub.waiting_reasons(&id).await?.into()))
 }
 
+/// Explains why retention keeps an ended orchestration.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/retention", tag = "Orchestrations",
+    responses((status = 200, body = RetentionNote)))]
+async fn explain_retention(request: ApiRequest) -> Answer<RetentionNote> {
+    let (hub, id) = (request.hub().await?, request.id());
+    hub.find_instance(&id).await?.ok_or_else(|| hub.no_instance(&id))?;
+    Ok(Json(RetentionNote { text: hub.retention_note(&id).await }))
+}
+
+/// Returns the turn for which an orchestration is held, so that new code can try it. Requires the role reader.
+#[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/held-turn", tag = "Orchestrations",
+    responses((status = 200, body = HeldTurn)))]
+async fn get_held_turn(request: ApiRequest) -> Answer<HeldTurn> {
+    Ok(Json(request.hub_with_payloads().await?.held_turn(&request.id()).await?))
+}
+
 /// Lists the steps of an execution, without payloads.
 #[utoipa::path(get, path = "/hubs/{hub}/orchestrations/{id}/steps", tag = "Orchestrations",
     params(("limit", Query), ("page", Query), ("execution", Query)), responses((status = 200, body = Items<Step>)))]
@@ -225,7 +250,11 @@ async fn raise_event(request: ApiRequest) -> Result<Response, Problem> {
         let options = RaiseOptions { event: name, input: event.input };
         return Ok(request.act(ActionRequest::Raise(options)).await?.into_response());
     }
-    let sent = request.apply(SendEvent { id: request.id(), name, request: event, key }).await?;
+    // Programs can send many events with a key, so only those of the command line get an audit line.
+    let call =
+        if has_start || request.caller.is_forwarded() { Call::SendEvent } else { Call::RaiseEvent };
+    let sent =
+        request.apply(SendEvent { call, id: request.id(), name, request: event, key }).await?;
     Ok(if has_start { Json(sent).into_response() } else { StatusCode::NO_CONTENT.into_response() })
 }
 

@@ -2,12 +2,14 @@
 //! `api::model`.
 //!
 //! The first paragraph of a handler's comment becomes the summary of its operation. [`document`] adds the parts that
-//! all operations share.
+//! all operations share. The command line sends its requests through the gRPC port ([`forwarded`]).
 
 mod cluster;
 mod conditional;
 mod document;
 mod entities;
+mod forwarded;
+mod hub_files;
 mod hubs;
 mod instances;
 mod jobs;
@@ -30,6 +32,7 @@ use utoipa_axum::router::OpenApiRouter;
 use super::HttpState;
 
 pub(super) use document::DOCUMENT;
+pub(crate) use forwarded::RestForwarder;
 pub(super) use problem::{PROBLEM_TYPES, Problem, ProblemType};
 pub(super) use request::Warnings;
 
@@ -41,6 +44,7 @@ type Answer<T> = Result<Json<T>, Problem>;
 fn operations() -> Routes {
     let all = [
         hubs::routes(),
+        hub_files::routes(),
         instances::routes(),
         repairs::routes(),
         entities::routes(),

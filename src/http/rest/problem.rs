@@ -135,6 +135,8 @@ impl IntoResponse for Problem {
             }
             _ => None,
         });
+        // The gRPC port sends the error itself.
+        response.extensions_mut().insert(self.0);
         response
     }
 }

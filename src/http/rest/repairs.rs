@@ -2,6 +2,7 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+
 use axum::response::{IntoResponse as _, Response};
 use utoipa_axum::routes;
 
@@ -9,9 +10,11 @@ use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
 use crate::api::actions::{ActionRequest, FamilyOptions, ResetOptions};
 use crate::api::changes::{
-    ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler,
+    ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler, WaivedHandler,
 };
-use crate::api::model::{ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest};
+use crate::api::model::{
+    ChangedStep, ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest,
+};
 
 pub(super) fn routes() -> Routes {
     Routes::new()
@@ -73,34 +76,45 @@ async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
 ///
 /// Later steps run again, even if they have completed. Read the preview first.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/reset", tag = "Orchestrations",
-    request_body = ResetOptions, responses((status = 204)))]
-async fn reset_orchestration(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.act(ActionRequest::Reset(request.json()?)).await
+    params(("dryRun", Query)), request_body = ResetOptions,
+    responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run.")))]
+async fn reset_orchestration(request: ApiRequest) -> Result<Response, Problem> {
+    let options: ResetOptions = request.json()?;
+    if !request.switch("dryRun")? {
+        return Ok(request.act(ActionRequest::Reset(options)).await?.into_response());
+    }
+    let (hub, id) = (request.hub().await?, request.id());
+    Ok(Json(hub.preview(&id, Some(&options.to), &options.repair_options()).await?).into_response())
 }
 
 /// Says that a person has settled what a failed or terminated handler has left undone.
 ///
 /// The id is that of the handler, or of its instance. Afterwards this instance can be restarted or reset, and no repair runs the
 /// handler again. The request is safe to repeat.
-#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/waive", tag = "Orchestrations", responses((status = 204)))]
-async fn waive_handler(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request.apply_without_answer(WaiveHandler { id: request.id() }).await
+#[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/waive", tag = "Orchestrations",
+    params(("result", Query)), responses((status = 204), (status = 200, body = WaivedHandler)))]
+async fn waive_handler(request: ApiRequest) -> Result<Response, Problem> {
+    request.apply_with_optional_answer(StatusCode::OK, WaiveHandler { id: request.id() }).await
 }
 
 /// Sends an open activity again, completes it or fails it, or fires a timer.
 ///
 /// For an activity that waits for a retry of its code, `complete` and `fail` apply to the next attempt. `complete` for the failed step of a failed
-/// orchestration also rewinds the orchestration.
+/// orchestration also rewinds the orchestration. Instead of its number, the path can have the name of the only such step.
 #[utoipa::path(post, path = "/hubs/{hub}/orchestrations/{id}/steps/{step}/control", tag = "Orchestrations",
-    request_body = StepRequest, responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run.")))]
+    params(("result", Query)), request_body = StepRequest,
+    responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run."), (status = 201, body = ChangedStep)))]
 async fn control_step(request: ApiRequest) -> Result<Response, Problem> {
-    let (id, step) = (request.id(), request.path.number::<usize>("step")?.to_string());
+    let (id, step) = (request.id(), request.path.get("step").to_owned());
     let body: StepRequest = request.json()?;
     if body.dry_run {
         let hub = request.hub().await?;
         return Ok(Json(Box::pin(hub.preview_step(&id, &step, &body)).await?).into_response());
     }
-    Ok(request.apply_without_answer(ControlStep { id, step, request: body }).await?.into_response())
+    // The status 200 belongs to the dry run.
+    request
+        .apply_with_optional_answer(StatusCode::CREATED, ControlStep { id, step, request: body })
+        .await
 }
 
 /// Begins the next attempt of each activity with this name that the server retries, and that is in backoff.

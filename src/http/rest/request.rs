@@ -49,7 +49,13 @@ pub(super) struct ApiRequest {
 
 /// Sentences about a request that has succeeded, but has probably not done what its sender has meant.
 #[derive(Clone, Default)]
-pub(in crate::http) struct Warnings(Arc<Mutex<Vec<String>>>);
+pub(in crate::http) struct Warnings(Arc<Mutex<Sentences>>);
+
+#[derive(Default)]
+struct Sentences {
+    no_effect: Option<String>,
+    others: Vec<String>,
+}
 
 impl Warnings {
     /// Returns the list into which the handler of a request writes.
@@ -57,9 +63,16 @@ impl Warnings {
         request.extensions_mut().get_or_insert_default::<Warnings>().clone()
     }
 
+    /// Returns the sentence that says why nothing has changed, and the other ones.
+    pub(super) fn take(&self) -> (Option<String>, Vec<String>) {
+        let Sentences { no_effect, others } = std::mem::take(&mut *self.0.lock());
+        (no_effect, others)
+    }
+
     /// Adds a header `Durahub-Warning` for each warning.
     pub(in crate::http) fn add_to(&self, headers: &mut HeaderMap) {
-        for warning in self.0.lock().iter().take(WARNINGS_MAX) {
+        let (no_effect, others) = self.take();
+        for warning in no_effect.iter().chain(&others).take(WARNINGS_MAX) {
             let ascii = |c: char| {
                 if (' '..='~').contains(&c) {
                     c.to_string()
@@ -115,7 +128,11 @@ impl FromRequest<Arc<HttpState>> for ApiRequest {
         }
         let (headers, warnings) =
             (head.headers, head.extensions.remove::<Warnings>().unwrap_or_default());
-        warnings.0.lock().extend(unused_headers::warnings(&head.method, operation, &headers));
+        warnings.0.lock().others.extend(unused_headers::warnings(
+            &head.method,
+            operation,
+            &headers,
+        ));
         let request = ApiRequest {
             caller,
             path,
@@ -193,9 +210,13 @@ impl ApiRequest {
         value
     }
 
+    pub(super) fn text(&self) -> Result<String, Problem> {
+        file::decode(&self.body).map_err(|problem| invalid("body", problem))
+    }
+
     /// Parses the body. An empty body counts as `{}`.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        let body = file::decode(&self.body).map_err(|problem| invalid("body", problem))?;
+        let body = self.text()?;
         let replaced = values::replace_twins(self.operation, &body)?;
         let body = replaced.as_ref().map_or(&*body, |it| it.get());
         let body = if body.is_empty() { b"{}" } else { body.as_bytes().trim_ascii() };
@@ -218,22 +239,33 @@ impl ApiRequest {
     }
 
     pub(super) fn warn(&self, warning: &str) {
-        self.warnings.0.lock().push(warning.to_owned());
+        self.warnings.0.lock().others.push(warning.to_owned());
     }
 
     pub(super) async fn apply<O: Operation>(&self, operation: O) -> Result<O::Output, Problem> {
         let of_values = operation.warnings();
         let done = self.caller.apply(operation, self.path.get("hub")).await?;
-        self.warnings
-            .0
-            .lock()
-            .extend(done.no_effect.into_iter().chain(done.warnings).chain(of_values));
+        let mut sentences = self.warnings.0.lock();
+        sentences.no_effect = done.no_effect;
+        sentences.others.extend(done.warnings.into_iter().chain(of_values));
         Ok(done.output)
     }
 
     /// Applies an action to the orchestration of the path.
     pub(super) async fn act(&self, request: ActionRequest) -> Result<StatusCode, Problem> {
         self.apply_without_answer(InstanceAction { id: self.id(), request }).await
+    }
+
+    /// Makes a change whose answer has a body only with the parameter `result`.
+    pub(super) async fn apply_with_optional_answer(
+        &self,
+        status: StatusCode,
+        change: impl Operation<Output: Serialize>,
+    ) -> Result<Response, Problem> {
+        match self.switch("result")? {
+            true => Ok((status, Json(self.apply(change).await?)).into_response()),
+            false => Ok(self.apply_without_answer(change).await?.into_response()),
+        }
     }
 
     /// Makes a change whose answer has no body.

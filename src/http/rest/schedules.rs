@@ -53,10 +53,17 @@ async fn get_server_schedule(request: ApiRequest) -> Answer<ServerSchedule> {
 
 /// Creates a schedule, or replaces all its settings.
 #[utoipa::path(put, path = "/hubs/{hub}/server-schedules/{schedule}", tag = "Schedules",
-    params(("onlyIfMissing", Query)), request_body = ScheduleSettings, responses((status = 204)))]
+    params(("onlyIfMissing", Query), ("revision", Query), ("paused", Query)),
+    request_body = ScheduleSettings, responses((status = 204)))]
 async fn put_server_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    let revision = request.switch("onlyIfMissing")?.then_some(0);
-    let put = ServerScheduleChange::Put { settings: request.json()?, revision };
+    let revision =
+        request.query.has("revision").then(|| request.query.number("revision")).transpose()?;
+    let revision = request.switch("onlyIfMissing")?.then_some(0).or(revision);
+    let put = ServerScheduleChange::Put {
+        settings: request.json()?,
+        revision,
+        is_paused: request.switch("paused")?,
+    };
     request.apply_without_answer(change(&request, put)).await
 }
 

@@ -2,18 +2,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
-use durahub_proto::own::job_service_client::JobServiceClient;
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
+use durahub_proto::wire;
 use durahub_proto::wire::OrchestrationStatus::Suspended;
-use durahub_proto::{own, wire};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use harness::actions::{complete, fail, failure, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::rest::{Answer, Request};
 use harness::server::previous_binary;
 use harness::wait::until_time;
 use harness::{Program, Worker, WorkerOptions};
+use serde_json::{Value, json};
 
 fn good() -> Program {
     let order =
@@ -46,13 +45,13 @@ async fn start_orders(cluster: &Cluster, ids: &[String]) {
     worker.stop().await;
 }
 
-async fn set_hold(cluster: &Cluster) -> Result<own::TaskHub, tonic::Status> {
-    let request =
-        own::SetSettingsRequest { values: [("on-nondeterminism".into(), "hold".into())].into() };
-    Ok(TaskHubServiceClient::new(cluster.client(1).channel())
-        .set_settings(request)
-        .await?
-        .into_inner())
+async fn send(cluster: &Cluster, node: u64, route: &str, body: Value) -> Answer {
+    Request::new(route, body).send(cluster.node(node).addresses.http).await
+}
+
+async fn set_hold(cluster: &Cluster) -> Result<(), Answer> {
+    let answer = send(cluster, 1, "PATCH /settings", json!({ "on-nondeterminism": "hold" })).await;
+    if answer.status == 204 { Ok(()) } else { Err(answer) }
 }
 
 async fn wait_until_held(cluster: &Cluster, count: usize) {
@@ -117,11 +116,9 @@ async fn nodes_hold_and_reset_beside_the_previous_version() {
     wait_until_held(&cluster, ids.len()).await;
     bad.stop().await;
 
-    let mut instances = InstanceServiceClient::new(client.channel());
     for id in &ids {
-        let (instance_id, to) = (id.clone(), "validate".into());
-        let reset = own::ResetInstanceRequest { instance_id, to, ..Default::default() };
-        instances.reset_instance(reset).await.unwrap();
+        let route = format!("POST /orchestrations/{id}/reset");
+        assert_eq!(send(&cluster, 1, &route, json!({ "to": "validate" })).await.status, 204);
     }
     let good = good().run(&client, WorkerOptions::default());
     for id in &ids {
@@ -137,13 +134,11 @@ async fn nodes_hold_and_reset_beside_the_previous_version() {
 async fn jobs_and_filters_have_the_same_results_in_the_previous_version() {
     let (cluster, ids) = start_mixed_cluster().await;
     let count = async |node: u64, query: &str| {
-        let request = own::CountInstancesRequest { query: query.into(), page: String::new() };
-        let mut instances = InstanceServiceClient::new(cluster.client(node).channel());
-        let json = instances.count_instances(request).await.unwrap().into_inner().json;
-        serde_json::from_str::<serde_json::Value>(&json).unwrap()["count"].as_u64().unwrap()
+        let route = format!("GET /count?q={}", query.replace(' ', "+"));
+        send(&cluster, node, &route, Value::Null).await.body["count"].as_u64().unwrap()
     };
-    let job = own::JobRequest { json: r#"{"action": "suspend", "q": "id:*-1*"}"#.into() };
-    JobServiceClient::new(cluster.client(1).channel()).create_job(job).await.unwrap();
+    let job = send(&cluster, 1, "POST /jobs", json!({ "action": "suspend", "q": "id:*-1*" })).await;
+    assert_eq!(job.status, 201, "{job:?}");
     for id in ids.iter().filter(|id| id.contains("-1")) {
         cluster.client(3).wait_status(id, Suspended).await;
     }

@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use wire::operation_result::ResultType;
 
 use crate::cluster::feeds::{partition_of, spread};
 use crate::cluster::moves::move_all;
 use harness::actions::{complete, failure, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::rest::Request;
 use harness::server::previous_binary;
 use harness::{Activity, Worker, WorkerOptions};
+use serde_json::json;
 
 /// Longer than the grace period of a lost worker, and than the interval of the search for overdue items.
 const QUIET: Duration = Duration::from_secs(5);
@@ -162,11 +163,8 @@ async fn nodes_share_leases_and_failed_signals_with_the_previous_version() {
     worker.expect_nothing(QUIET).await;
     finish(&mut worker, &activity).await;
 
-    let kind = own::WorkKind::Activity.into();
-    let limit =
-        own::Limit { kind, name: "a".into(), lease_milliseconds: Some(5000), ..Default::default() };
-    let mut hubs = TaskHubServiceClient::new(cluster.client(1).channel());
-    hubs.set_limit(limit).await.unwrap();
+    let limit = Request::new("PUT /limits/activity/a", json!({ "leaseMilliseconds": 5000 }));
+    assert_eq!(limit.send(cluster.node(1).addresses.http).await.status, 204);
     for entity in spread("@a@", 1) {
         assert_eq!(fail_signal(&cluster, &mut worker, &entity).await, Some(1));
     }

@@ -38,6 +38,7 @@ mod backups;
 mod changes;
 #[cfg(target_os = "linux")]
 mod clocks;
+mod command_line;
 mod command_sets;
 mod compensations;
 #[cfg(target_os = "linux")]

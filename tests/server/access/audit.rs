@@ -11,7 +11,7 @@ use harness::actions::{complete, fail, failure};
 use harness::wait::until;
 use harness::{Client, Program, WorkerOptions};
 
-async fn lines(secured: &SecuredServer, count: usize) -> Vec<Value> {
+pub(super) async fn lines(secured: &SecuredServer, count: usize) -> Vec<Value> {
     let path = secured.path("audit.jsonl");
     let has_lines = async || {
         let text = std::fs::read_to_string(&path).unwrap();

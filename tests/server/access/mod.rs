@@ -5,6 +5,7 @@ mod audit;
 mod calls;
 mod commands;
 mod connections;
+mod forwarded;
 mod issuers;
 mod late;
 mod limits;

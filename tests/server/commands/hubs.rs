@@ -4,7 +4,6 @@ use serde_json::json;
 
 use crate::commands::{CommandOutput, run};
 use harness::TestServer;
-use harness::server::ServerOptions;
 
 fn names(ran: &CommandOutput) -> Vec<String> {
     let json = ran.json();
@@ -77,32 +76,4 @@ async fn hubs_are_created_listed_and_deleted() {
     run(&server, &["hub", "create", "last"]).await.code(0);
     server.wait_for_log(r#""hub":"last""#).await;
     assert_eq!(server.log().matches(r#""task hub deleted""#).count(), 1);
-}
-
-#[tokio::test]
-async fn hub_list_has_pages_of_the_requested_size() {
-    use durahub_proto::own::ListTaskHubsRequest;
-    use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-
-    let task_hubs: Vec<_> = (0..7).map(|n| format!("hub{n}")).collect();
-    let options = ServerOptions { task_hubs: task_hubs.clone(), ..Default::default() };
-    let server = TestServer::start_with(options).await;
-    let mut rpc = TaskHubServiceClient::new(server.client().channel());
-    let (mut found, mut after, mut pages) = (Vec::new(), String::new(), 0);
-    loop {
-        let request = ListTaskHubsRequest { after, page_size: 3 };
-        let page = rpc.list_task_hubs(request).await.unwrap().into_inner();
-        found.extend(page.task_hubs.into_iter().map(|hub| hub.name));
-        pages += 1;
-        after = page.next_after;
-        if after.is_empty() {
-            break;
-        }
-    }
-    assert_eq!((found, pages), (task_hubs, 3));
-    for page_size in [-1, 1001] {
-        let request = ListTaskHubsRequest { page_size, ..Default::default() };
-        let refused = rpc.list_task_hubs(request).await.unwrap_err();
-        assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
-    }
 }

@@ -2,40 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use durahub_proto::own::schedule_service_client::ScheduleServiceClient;
-use durahub_proto::{DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, own, wire};
+use durahub_proto::{DESCRIPTORS, OWN_DESCRIPTORS, PEER_DESCRIPTORS, wire};
 use prost_reflect::{DescriptorPool, MethodDescriptor};
+use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::fields::{Filler, Names, paths, show};
 use super::{call, check_alive, check_answer, start};
 use harness::client::expect_ok;
+use harness::rest::{forward, message};
 use harness::{Client, TestServer};
 
 /// Deadline of calls that wait for an event which does not happen.
 const WAIT: &str = "50m";
 
 /// Methods that refuse all of these calls: only a failed instance can be rewound, and this server keeps its data. The
-/// others need JSON, TOML, or the name of an existing step, handler, job or setting.
-const ALWAYS_REFUSED: [&str; 17] = [
+/// others need JSON, TOML, a route, or an existing handler. `tests/tools/dashboard` fills the fields of each route.
+const ALWAYS_REFUSED: [&str; 7] = [
     "TaskHubSidecarService.RewindInstance",
     "durahub.v1.HandlerService.WaiveHandler",
-    "durahub.v1.InstanceControlService.PreviewStep",
-    "durahub.v1.InstanceService.ControlStep",
-    "durahub.v1.InstanceService.ResetInstance",
-    "durahub.v1.InstanceService.SendEvent",
-    "durahub.v1.JobService.ChangeJob",
-    "durahub.v1.JobService.CreateJob",
-    "durahub.v1.JobService.GetJob",
-    "durahub.v1.JobService.PreviewJob",
     "durahub.v1.RepairService.PlanRepair",
     "durahub.v1.RepairService.RepairInstance",
+    "durahub.v1.RestService.Call",
     "durahub.v1.TaskHubFileService.ApplyFile",
     "durahub.v1.TaskHubFileService.DiffFile",
-    "durahub.v1.TaskHubService.PreviewSettings",
-    "durahub.v1.TaskHubService.SetSettings",
-    "durahub.v1.TimeService.AdvanceTime",
 ];
 
 /// The methods of all services whose names begin with `service`.
@@ -67,21 +58,6 @@ async fn prepare(client: &Client) {
     expect_ok("end an instance", rpc.skip_graceful_orchestration_terminations(request).await);
 }
 
-/// Creates the schedule that the requests name.
-async fn prepare_schedule(client: &Client) {
-    let spec = own::ScheduleSpec {
-        cron: vec!["@yearly".into()],
-        orchestration: "sample".into(),
-        ..Default::default()
-    };
-    let request =
-        own::PutScheduleRequest { name: "1000".into(), spec: Some(spec), ..Default::default() };
-    expect_ok(
-        "put a schedule",
-        ScheduleServiceClient::new(client.channel()).put_schedule(request).await,
-    );
-}
-
 /// Number of calls of one method.
 #[derive(Debug, Default)]
 struct Calls {
@@ -105,7 +81,7 @@ async fn try_method(server: &TestServer, channel: &Channel, method: &MethodDescr
     // These calls delete the task hub that they name.
     let hub = if method.name().ends_with("TaskHub") { "other" } else { "default" };
     let mut headers = vec![("taskhub", hub)];
-    if method.name().starts_with("Wait") || method.name() == "CallEntity" {
+    if method.name().starts_with("Wait") {
         headers.push(("grpc-timeout", WAIT));
     }
     let names = || Names { instance: "waiting", entity: "@counter@one", token: "" };
@@ -123,9 +99,7 @@ async fn try_method(server: &TestServer, channel: &Channel, method: &MethodDescr
             continue;
         }
         prepare(&server.client()).await;
-        if path.contains("ScheduleService") {
-            prepare_schedule(&server.client()).await;
-        }
+
         for (filler, values) in fillers.iter().zip(values) {
             // The first value is sent again at the end, because a maximum that the server has stored must not break
             // the next call.
@@ -211,7 +185,13 @@ async fn every_deadline_is_accepted_or_refused() {
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn a_movable_clock_survives_the_extremes() {
     let server = start(&[], &["--ephemeral"]).await;
-    for method in methods(&[OWN_DESCRIPTORS], "durahub.v1.TimeService") {
-        assert!(try_method(&server, &server.client().channel(), &method).await.accepted > 0);
+    let mut accepted = 0;
+    for milliseconds in [0, 1, 1 << 31, 1 << 32, 1 << 42, i64::MAX as u64, u64::MAX, 1] {
+        let request = message("POST /api/v1/time/advance", json!({ "milliseconds": milliseconds }));
+        let answer = forward(server.client().channel(), request).await.map(drop);
+        check_answer(&answer, &format!("an advance by {milliseconds}"));
+        accepted += usize::from(answer.is_ok());
     }
+    assert!(accepted > 0);
+    check_alive(&server, "advances").await;
 }

@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use durahub::telemetry::metrics::{METRICS, MetricKind};
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use harness::actions::{complete, create_timer, fail, failure, schedule_task};
+use harness::rest::Request;
 use harness::security::Ca;
 use harness::server::ServerOptions;
 use harness::wait::until;
 use harness::{TestServer, Worker, WorkerOptions};
+use serde_json::json;
 
 /// The values of all series by name and labels, such as `name{label="value",...}`. Histograms have the series
 /// `_count` and `_sum`.
@@ -192,12 +193,9 @@ async fn each_metric_counts_its_event() {
     check_descriptions(&end);
 
     // All three instances have ended. They are removed when retention is set.
-    let times = Some(own::KeepFor { milliseconds: Some(1_000) });
-    let request = own::SetRetentionRequest { completed: times, failed: times, terminated: times };
-    let mut request = tonic::Request::new(request);
-    request.metadata_mut().insert("taskhub", "orders".parse().unwrap());
-    let mut rpc = TaskHubServiceClient::new(server.client().channel());
-    rpc.set_retention(request).await.unwrap();
+    let times = json!({ "completed": 1000, "failed": 1000, "terminated": 1000 });
+    let request = Request::new("PATCH /api/v1/hubs/orders/retention", times);
+    assert_eq!(request.send(server.addresses.http).await.status, 204);
     let removed = r#"durahub_instances_removed_total{hub="orders"}"#;
     let are_gone = async || scrape(&server).await.get(removed) >= 3.0;
     until("retention removes all three instances", are_gone).await;

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use durahub_proto::own;
-use durahub_proto::own::instance_service_client::InstanceServiceClient;
 use durahub_proto::wire::{self, OrchestrationStatus as Status};
 use prost::Message as _;
 use tonic::Code;
 
 use harness::actions::{complete, fail, failure, start_child};
 use harness::client::expect_ok;
+use harness::rest::{forward, message};
 use harness::{Client, Program, TestServer, WorkerOptions};
+use serde_json::{Value, json};
 
 /// The message size that every SDK accepts (R1.23).
 const MESSAGE: usize = 4 << 20;
@@ -272,7 +272,7 @@ async fn ended_instances_are_listed_in_the_order_of_their_end() {
     drop(worker);
 }
 
-/// The call of `durahub instance list` has the conditions of both lists of the SDKs, and conditions for names, tags and
+/// The list of `durahub instance list` has the conditions of both lists of the SDKs, and conditions for names, tags and
 /// parents.
 #[tokio::test]
 async fn own_list_has_the_filters_of_both_sdk_lists() {
@@ -310,88 +310,60 @@ async fn own_list_has_the_filters_of_both_sdk_lists() {
     client.start("a-3", "End", "wait").await;
     client.wait_started("a-3").await;
 
-    let rpc = InstanceServiceClient::new(client.channel());
-    let list = async |filter: &own::InstanceFilter, page_size, payloads| {
-        let mut request = own::ListInstancesRequest {
-            filter: Some(filter.clone()),
-            page_size,
-            payloads,
-            ..Default::default()
-        };
-        let mut pages = Vec::new();
-        loop {
-            let page = rpc.clone().list_instances(request.clone()).await?.into_inner();
-            pages.push(page.instances);
-            request.after = page.next_after;
-            if request.after.is_empty() {
-                return Ok::<_, tonic::Status>(pages);
-            }
+    let list = async |query: &str| {
+        let (mut pages, mut page) = (Vec::new(), Some(String::new()));
+        while let Some(token) = page {
+            let route = format!("GET /orchestrations?{}&page={token}", query.replace(' ', "+"));
+            let answer = forward(client.channel(), message(&route, Value::Null)).await?;
+            pages.push(answer["items"].as_array().unwrap().clone());
+            page = answer["next"].as_str().map(str::to_owned);
         }
+        Ok::<_, tonic::Status>(pages)
     };
-    let ids = async |filter: own::InstanceFilter| {
-        let pages = list(&filter, 2, false).await.expect("a list");
-        assert!(pages.iter().all(|page| (1..=2).contains(&page.len())), "{pages:?}");
-        pages.concat().into_iter().map(|it| it.instance_id).collect::<Vec<_>>().join(" ")
+    let ids_of = async |query: &str| {
+        let pages = list(&format!("limit=2&{query}")).await.expect("a list");
+        assert!(pages.iter().all(|page| page.len() <= 2), "{pages:?}");
+        pages
+            .concat()
+            .iter()
+            .map(|it| it["instanceId"].as_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ")
     };
-    let filter = own::InstanceFilter::default;
-    assert_eq!(ids(filter()).await, "a-1 a-2 b-1 b-2 a-3", "by creation");
-    let newest = own::InstanceFilter { newest_first: true, ..filter() };
-    assert_eq!(ids(newest.clone()).await, "a-3 b-2 b-1 a-2 a-1", "by creation, the newest first");
-    let statuses = vec![Status::Failed as i32, Status::Running as i32];
-    let by_status = own::InstanceFilter { statuses: statuses.clone(), ..newest.clone() };
-    assert_eq!(ids(by_status).await, "a-3 b-1");
-    assert_eq!(ids(own::InstanceFilter { statuses, ..filter() }).await, "b-1 a-3");
-    let by_id = own::InstanceFilter { id_prefix: "a-".into(), ..filter() };
-    assert_eq!(ids(by_id.clone()).await, "a-1 a-2 a-3");
+    let ids = async |filter: &str| ids_of(&format!("oldestFirst=true&q={filter}")).await;
+    assert_eq!(ids("").await, "a-1 a-2 b-1 b-2 a-3", "by creation");
+    assert_eq!(ids_of("q=").await, "a-3 b-2 b-1 a-2 a-1", "by creation, the newest first");
+    assert_eq!(ids_of("q=status:failed,running").await, "a-3 b-1");
+    assert_eq!(ids("status:failed,running").await, "b-1 a-3");
+    assert_eq!(ids("id:a-*").await, "a-1 a-2 a-3");
     let times = client.get("b-2").await.expect("exists");
-    let (created, ended) = (times.created_timestamp, times.completed_timestamp);
-    assert_eq!(ids(own::InstanceFilter { created_from: created, ..filter() }).await, "b-2 a-3");
-    let by_name = own::InstanceFilter { name: "End".into(), ..filter() };
-    assert_eq!(ids(by_name).await, "a-1 a-2 b-1 b-2 a-3");
-    let other_case = own::InstanceFilter { name: "end".into(), ..by_id.clone() };
-    assert_eq!(list(&other_case, 2, false).await.expect("a list").concat(), []);
-    let by_tag = own::InstanceFilter { tags: tags(&[("team", "blue")]), ..filter() };
-    assert_eq!(ids(by_tag).await, "a-2 b-1 b-2");
-    let by_tags =
-        own::InstanceFilter { tags: tags(&[("team", "blue"), ("input", "ok")]), ..filter() };
-    assert_eq!(ids(by_tags.clone()).await, "a-2 b-2", "all tags");
-    assert_eq!(ids(own::InstanceFilter { id_prefix: "a-".into(), ..by_tags }).await, "a-2");
-    let other_value = own::InstanceFilter { tags: tags(&[("team", "ok")]), ..filter() };
-    assert_eq!(list(&other_value, 2, false).await.expect("a list").concat(), []);
-    let until = own::InstanceFilter { created_to: created, ..by_id.clone() };
-    assert_eq!(ids(until).await, "a-1 a-2");
-    assert_eq!(ids(own::InstanceFilter { ended_from: ended, ..filter() }).await, "b-2 a-1");
-    assert_eq!(ids(own::InstanceFilter { ended_to: ended, ..filter() }).await, "a-2 b-1 b-2");
-    let last_ended = own::InstanceFilter { ended_to: ended, ..newest.clone() };
-    assert_eq!(ids(last_ended).await, "b-2 b-1 a-2");
-    let not_updated = own::InstanceFilter { updated_to: ended, ..filter() };
-    assert_eq!(ids(not_updated).await, "a-2 b-1 b-2", "a-1 and a-3 ran later");
+    let (created, ended) = (times.created_timestamp.unwrap(), times.completed_timestamp.unwrap());
+    assert_eq!(ids(&format!("created:{created}")).await, "b-2 a-3");
+    assert_eq!(ids("name:End").await, "a-1 a-2 b-1 b-2 a-3");
+    assert_eq!(ids("name:%22end%22 id:a-*").await, "");
+    assert_eq!(ids("tag:team=blue").await, "a-2 b-1 b-2");
+    assert_eq!(ids("tag:team=blue tag:input=ok").await, "a-2 b-2", "all tags");
+    assert_eq!(ids("tag:team=blue tag:input=ok id:a-*").await, "a-2");
+    assert_eq!(ids("tag:team=ok").await, "");
+    assert_eq!(ids(&format!("id:a-* created:..{created}")).await, "a-1 a-2");
+    assert_eq!(ids(&format!("ended:{ended}")).await, "b-2 a-1");
+    assert_eq!(ids(&format!("ended:..{ended}")).await, "a-2 b-1");
+    assert_eq!(ids_of(&format!("q=ended:..{ended}")).await, "b-1 a-2");
     client.start("p", "Parent", "").await;
     client.wait("p").await;
-    let by_parent = own::InstanceFilter { parent_instance_id: "p".into(), ..filter() };
-    assert_eq!(ids(by_parent.clone()).await, "p-2 p-1", "by creation");
-    assert_eq!(ids(own::InstanceFilter { id_prefix: "p".into(), ..by_parent }).await, "p-1 p-2");
-    let no_parent = own::InstanceFilter { parent_instance_id: "a-1".into(), ..filter() };
-    assert_eq!(list(&no_parent, 2, false).await.expect("a list").concat(), []);
+    assert_eq!(ids("parent:p").await, "p-2 p-1", "by creation");
+    assert_eq!(ids("parent:p id:p*").await, "p-1 p-2");
+    assert_eq!(ids("parent:a-1").await, "");
 
-    let failed = own::InstanceFilter { statuses: vec![Status::Failed as i32], ..filter() };
-    let first =
-        async |payloads| list(&failed, 0, payloads).await.expect("a list").concat().remove(0);
-    let (with, without) = (first(true).await, first(false).await);
-    assert_eq!((with.input.as_deref(), with.name.as_str()), (Some("fail"), "End"));
-    assert_eq!(with.failure.expect("has failed").error_type, "Oops");
-    assert_eq!((without.input, without.failure), (None, None));
+    let first = async |query| list(query).await.expect("a list").concat().remove(0);
+    let (with, without) =
+        (first("q=status:failed&payloads=true").await, first("q=status:failed").await);
+    assert_eq!((&with["input"], &with["name"]), (&json!("fail"), &json!("End")));
+    assert_eq!(with["failure"]["errorType"], "Oops");
+    assert_eq!(without["input"], Value::Null);
 
-    let by_id_newest = own::InstanceFilter { newest_first: true, ..by_id.clone() };
-    let mixed = own::InstanceFilter { ended_to: ended, ..by_id };
-    let unknown = own::InstanceFilter { statuses: vec![99], ..filter() };
-    for (field, filter, page_size) in [
-        ("filter:", mixed, 0),
-        ("filter:", by_id_newest, 0),
-        ("filter.statuses:", unknown, 0),
-        ("page_size:", filter(), 1001),
-    ] {
-        let refused = list(&filter, page_size, false).await.expect_err(field);
+    for (field, query) in [("q:", "q=status:lost"), ("limit:", "limit=1001")] {
+        let refused = list(query).await.expect_err(field);
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
         assert!(refused.message().starts_with(field), "{refused}");
     }

@@ -1,23 +1,20 @@
 //! The order in which work gets the permits of a limit. The work is spread over all partitions.
 
-use durahub_proto::own::task_hub_service_client::TaskHubServiceClient;
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use harness::actions::schedule_task;
+use harness::rest::{forward, message};
 use harness::wait::until;
 use harness::{Client, TestServer, Worker, WorkerOptions};
+use serde_json::json;
 
 /// An orchestration: its id, its tags, and the number of its activities.
 type Job<'a> = (String, &'a [(&'a str, &'a str)], i32);
 
 /// Lets the activities of the jobs wait, and then runs one at a time. Returns their orchestrations in this order.
 async fn run_limited(client: &Client, jobs: &[Job<'_>]) -> Vec<String> {
-    let set_limit = async |name: &str, concurrent| {
-        let (kind, name) = (own::WorkKind::Activity.into(), name.into());
-        let limit = own::Limit { kind, name, concurrent: Some(concurrent), ..Default::default() };
-        TaskHubServiceClient::new(client.channel())
-            .set_limit(limit)
-            .await
-            .map(|it| it.into_inner().limits)
+    let set_limit = async |name: &str, concurrent: u32| {
+        let route = format!("PUT /limits/activity/{name}");
+        forward(client.channel(), message(&route, json!({ "concurrent": concurrent }))).await
     };
     until("the nodes accept a limit", async || set_limit("call", 0).await).await;
     set_limit("marker", 1000).await.unwrap();
@@ -35,6 +32,9 @@ async fn run_limited(client: &Client, jobs: &[Job<'_>]) -> Vec<String> {
         assert_eq!(worker.next_activity().await.instance(), id);
     }
     set_limit("call", 1).await.unwrap();
+    forward(client.channel(), message("POST /limits/activity/call/resume", json!(null)))
+        .await
+        .unwrap();
     let mut order = Vec::new();
     for _ in 0..jobs.iter().map(|job| job.2).sum() {
         let activity = worker.next_activity().await;
@@ -77,9 +77,8 @@ async fn a_tenant_does_not_wait_for_the_backlog_of_another_tenant() {
 #[tokio::test]
 async fn a_tenant_with_its_own_limit_does_not_take_all_permits_of_a_general_limit() {
     let server = TestServer::start_with_args(&["--partitions=1"]).await;
-    let (kind, name, per_tag) = (own::WorkKind::Activity.into(), "call".into(), "tenant".into());
-    let limit = own::Limit { kind, name, per_tag, concurrent: Some(1), ..Default::default() };
-    TaskHubServiceClient::new(server.client().channel()).set_limit(limit).await.unwrap();
+    let limit = message("PUT /limits/activity/call?perTag=tenant", json!({ "concurrent": 1 }));
+    forward(server.client().channel(), limit).await.unwrap();
     let jobs = [("x".into(), &[("tenant", "x")][..], 4), ("y".into(), &[("tenant", "y")], 4)];
     let order = run_limited(&server.client(), &jobs).await.concat();
     assert!(["xyxyxyxy", "yxyxyxyx"].contains(&&*order), "{order}");

@@ -13,11 +13,13 @@ mod stated_names;
 
 use std::time::{Duration, Instant};
 
-use durahub_proto::{own, wire};
+use durahub_proto::wire;
 use harness::actions::{complete, create_timer, schedule_task};
+use harness::rest::{forward, message};
 use harness::server::http_get;
 use harness::wait::{LIMIT, until};
 use harness::{TestServer, Worker, WorkerOptions, history};
+use serde_json::json;
 use tonic::Code;
 
 /// A request that starts an instance.
@@ -95,12 +97,12 @@ async fn message_above_the_size_limit_is_refused() {
         .start_instance(sized("large", 5 << 20))
         .await
         .expect("more than any client receives");
-    let mut hubs = own::task_hub_service_client::TaskHubServiceClient::new(client.channel());
-    let limit = own::Limit { name: "x".repeat(5 << 20), ..Default::default() };
-    let refused = hubs.set_limit(limit).await.unwrap_err();
+    let change = message("PUT /limits/activity/a", json!({ "retryExcept": ["x".repeat(6 << 20)] }));
+    let refused = forward(client.channel(), change).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "all services decode such a change");
-    let list = own::ListTaskHubsRequest { after: "x".repeat(300 << 10), ..Default::default() };
-    let refused = hubs.list_task_hubs(list).await.unwrap_err();
+    let read =
+        wire::GetInstanceRequest { instance_id: "x".repeat(300 << 10), ..Default::default() };
+    let refused = client.rpc().get_instance(read).await.unwrap_err();
     assert!(refused.message().contains("262144 bytes"), "{refused:?}");
     let refused = client
         .rpc()

@@ -158,7 +158,7 @@ def test_each_field_of_each_read_is_refused_before_it_costs_memory(cleanup, tmp_
         request = new_request()
         for field in fill(request, "x" * 30_000_000):
             assert "262144 bytes" in refusal(method, request), f"{method}: {field}"
-    for method in ("InstanceService/PreviewRepair", "JobService/PreviewJob", "TaskHubFileService/DiffFile"):
+    for method in ("RepairService/PlanRepair", "TaskHubFileService/DiffFile"):
         with pytest.raises(grpc.RpcError, match="for the preview of a change"):
             channel.unary_unary(f"/durahub.v1.{method}")(bytes(30_000_000), metadata=[("taskhub", "default")], timeout=LIMIT)
     long = {"value": "x" * 3000}

@@ -6,7 +6,9 @@ use tonic::Status;
 use super::entries::{self, Entries, EntryName, Section};
 use super::plan::{Plan, Report};
 use super::{deletions, omissions, read};
-use crate::api::hubs::requests::{check_hub_name, hub_response};
+use crate::api::hubs::requests::check_hub_name;
+use crate::api::model::TaskHub;
+use crate::api::pages::PAGE_MAX;
 use crate::api::status::unless_missing;
 use crate::api::{Api, stopping_status};
 use crate::engine::command::SetLimit;
@@ -142,7 +144,7 @@ impl Api {
         name: &str,
         hub: &HubRecord,
     ) -> Result<(Entries, Vec<own::Limit>), Status> {
-        let settings = hub_response(name, hub, &self.0.settings.policy.get()).settings;
+        let settings = TaskHub::of(name, hub, &self.0.settings.policy.get()).settings;
         let limits: Vec<_> =
             self.stored_limits(hub.id).await?.into_iter().map(|it| it.settings).collect();
         Ok((entries::of_stored(settings, limits.iter().cloned()), limits))
@@ -160,10 +162,8 @@ impl Api {
         let (mut entries, limits) = self.stored_rules(name, hub).await?;
         let mut after = String::new();
         loop {
-            let page = self
-                .list_schedules(hub.id, own::ListSchedulesRequest { after, page_size: 0 })
-                .await?;
-            for schedule in page.schedules {
+            let page = self.list_schedules(hub.id, &after, PAGE_MAX).await?;
+            for schedule in page.items {
                 let at = Section::Schedules.entry(&schedule.name);
                 let spec = match is_needed(&at) {
                     true => unless_missing(self.get_schedule(hub.id, &at.name).await)?
@@ -174,10 +174,8 @@ impl Api {
                 entries.entry(at).or_default().schedule =
                     spec.map(|it| cron::normalize(it.clone()).unwrap_or(it));
             }
-            after = page.next_after;
-            if after.is_empty() {
-                return Ok((entries, limits));
-            }
+            let Some(next) = page.next else { return Ok((entries, limits)) };
+            after = next;
         }
     }
 
@@ -198,7 +196,7 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let (hub, mut warnings) = (self.view(name, false).await?, Vec::new());
         if !plan.settings.is_empty() {
-            warnings = self.set_settings(name, &plan.settings).await?.warnings;
+            warnings = self.set_settings(name, &plan.settings).await?;
         }
         if let [first, further @ ..] = &plan.limits[..] {
             let command = SetLimit {
@@ -209,13 +207,13 @@ impl Api {
             };
             let mut uncounted = Box::pin(hub.uncounted_work(&plan.limits)).await?;
             self.propose_limits(hub.id, command).await?;
-            let limits = self.list_limits(name).await?.limits;
+            let limits = hub.limits().await?;
             // A paused limit stays paused, and gets its warning when it resumes.
-            for paused in limits.iter().flat_map(|it| &it.limit).filter(|it| it.is_paused()) {
-                uncounted.retain(|it| !it.limit.has_same_target(paused));
+            for paused in limits.iter().filter(|it| it.is_paused) {
+                uncounted.retain(|it| !it.limit.has_same_target(&paused.stored()));
             }
             warnings.extend(uncounted.iter().map(ToString::to_string));
-            warnings.extend(limits.into_iter().map(|it| it.warning).filter(|it| !it.is_empty()));
+            warnings.extend(limits.into_iter().filter_map(|it| it.warning));
             let deadlines = plan
                 .limits
                 .iter()

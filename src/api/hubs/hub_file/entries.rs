@@ -8,6 +8,7 @@ use toml::Value;
 
 use super::options::{self, PER_TAG, TASK_HUB};
 use super::values::key_text;
+use crate::api::model::HubSetting;
 use crate::policy::hub_settings::{self, FROZEN};
 use crate::policy::{handlers, idle_entities};
 
@@ -109,13 +110,15 @@ pub(super) type Entries = BTreeMap<EntryName, Entry>;
 
 /// Groups the stored settings and limits of a task hub.
 pub(super) fn of_stored(
-    settings: Vec<own::HubSetting>,
+    settings: BTreeMap<String, HubSetting>,
     limits: impl Iterator<Item = own::Limit>,
 ) -> Entries {
     let mut entries = Entries::new();
-    for setting in settings.into_iter().filter(|it| !it.is_default && it.name != FROZEN) {
-        let entry = entries.entry(EntryName::of_setting(&setting.name)).or_default();
-        entry.settings.insert(setting.name, setting.value);
+    for (name, setting) in
+        settings.into_iter().filter(|(name, it)| !it.is_default && name != FROZEN)
+    {
+        let entry = entries.entry(EntryName::of_setting(&name)).or_default();
+        entry.settings.insert(name, setting.value);
     }
     for limit in limits.map(|it| it.with_pause(false)).filter(own::Limit::is_set) {
         let entry = entries.entry(Section::Rules(limit.kind()).entry(&limit.name)).or_default();

@@ -22,5 +22,5 @@ pub(crate) use super::requests::check_hub_name;
 pub(crate) use apply::NewSchedules;
 pub(crate) use plan::Report;
 pub(crate) use read::task_hub_in;
-pub(crate) use rules::{RULE_FLAGS, RuleList};
+pub(crate) use rules::{RULE_FLAGS, RuleChange, RuleList};
 pub(crate) use schema::json_schema;

@@ -5,6 +5,7 @@ use std::fmt;
 
 use durahub_proto::own;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::entries::{Entries, Entry, EntryName};
 use super::options;
@@ -13,8 +14,9 @@ use crate::policy::handlers;
 use crate::policy::hub_settings::DEFAULT;
 
 /// What an apply changes.
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = FileChanges)]
 pub(crate) struct Report {
     pub(crate) task_hub: String,
     /// Whether the apply creates the task hub.
@@ -33,14 +35,15 @@ impl Report {
     }
 }
 
-#[derive(Debug, Deserialize, Serialize)]
+/// The change of one option.
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct OptionChange {
     /// The header of the table. Empty for an option before all tables.
     entry: String,
     per_tag: Option<String>,
     option: String,
-    /// The values are in TOML. `None` means the default.
+    /// The values are in TOML. Null means the default.
     old: Option<String>,
     new: Option<String>,
 }

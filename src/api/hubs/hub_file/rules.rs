@@ -11,6 +11,7 @@ use durahub_proto::own::{self, WorkKind};
 use serde::{Deserialize, Serialize};
 use toml::Value;
 use tonic::Status;
+use utoipa::ToSchema;
 
 use super::apply::NewSchedules;
 use super::entries::{Entries, Entry, EntryName, Section};
@@ -19,6 +20,7 @@ use super::options::{self, FileOption, HANDLERS, OPTIONS, UNDOES};
 use super::plan::{Plan, Report};
 use super::values::{Shape, is_same_key, texts_of};
 use crate::api::Api;
+use crate::api::model::LimitTarget;
 use crate::engine::read::excerpt;
 use crate::engine::state::NamePattern;
 use crate::input::choice;
@@ -64,21 +66,31 @@ pub(crate) static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
     flags
 });
 
-#[derive(Debug, Deserialize, Serialize)]
+/// A change of single options of one name.
+pub(crate) struct RuleChange {
+    pub(crate) target: LimitTarget,
+    /// Each option with its value, as in the flags of `durahub hub rule`.
+    pub(crate) options: BTreeMap<String, String>,
+    /// Without this consent, a change that can delete data is refused.
+    pub(crate) allows_deletion: bool,
+}
+
+/// The options of names and patterns.
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 pub(crate) struct RuleList {
     pub(crate) rules: Vec<RuleOption>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// One option of a name or a pattern.
-#[derive(Debug, Deserialize, Serialize)]
+#[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RuleOption {
     pub(crate) kind: String,
     pub(crate) name: String,
     pub(crate) per_tag: Option<String>,
     pub(crate) option: String,
-    /// As it would follow the flag.
+    /// As it would follow the flag of `durahub hub rule`.
     pub(crate) value: String,
 }
 
@@ -87,7 +99,7 @@ impl Api {
     pub(crate) async fn list_rules(
         &self,
         hub_name: &str,
-        target: Option<&own::RuleTarget>,
+        target: Option<&LimitTarget>,
     ) -> Result<RuleList, Status> {
         let hub = self.existing_hub(hub_name).await?;
         let (entries, limits) = self.stored_rules(hub_name, &hub).await?;
@@ -103,7 +115,7 @@ impl Api {
     pub(crate) async fn preview_rule(
         &self,
         hub_name: &str,
-        request: &own::ChangeRuleRequest,
+        request: &RuleChange,
     ) -> Result<Report, Status> {
         Ok(self.plan_rule(hub_name, request).await?.report)
     }
@@ -111,7 +123,7 @@ impl Api {
     pub(crate) async fn change_rule(
         &self,
         hub_name: &str,
-        request: &own::ChangeRuleRequest,
+        request: &RuleChange,
     ) -> Result<Report, Status> {
         let mut plan = self.plan_rule(hub_name, request).await?;
         if !plan.report.has_changes() {
@@ -124,11 +136,11 @@ impl Api {
             )));
         }
         let mut warnings = Box::pin(self.execute(hub_name, &plan, NewSchedules::Active)).await?;
-        let target = request.target.clone().unwrap_or_default();
+        let target = &request.target;
         let unknown = Box::pin(self.warn_of_unknown_name(
             hub_name,
-            target.kind(),
-            &entry_name(&target)?.name,
+            target.work_kind(),
+            &entry_name(target)?.name,
         ))
         .await;
         if let Some(unknown) = unknown.filter(|text| !warnings.iter().any(|it| it.contains(text))) {
@@ -138,18 +150,15 @@ impl Api {
         Ok(plan.report)
     }
 
-    async fn plan_rule(
-        &self,
-        hub_name: &str,
-        request: &own::ChangeRuleRequest,
-    ) -> Result<Plan, Status> {
-        let at = entry_name(&request.target.clone().unwrap_or_default())?;
+    async fn plan_rule(&self, hub_name: &str, request: &RuleChange) -> Result<Plan, Status> {
+        let at = entry_name(&request.target)?;
         let typed = typed_options(&at, &request.options).map_err(Status::invalid_argument)?;
         let hub = self.existing_hub(hub_name).await?;
         let (old, limits) = self.stored_rules(hub_name, &hub).await?;
         let mut new = old.clone();
         let entry = new.entry(at.clone()).or_default();
-        self.edit(entry, &at, &request.per_tag, &typed).map_err(Status::invalid_argument)?;
+        self.edit(entry, &at, request.target.per_tag().unwrap_or_default(), &typed)
+            .map_err(Status::invalid_argument)?;
         check_undoes(&old, entry, &at, &typed).map_err(Status::invalid_argument)?;
 
         let mut plan = self.plan_between(hub_name, false, &old, &new, &limits).await?;
@@ -291,14 +300,12 @@ fn without_off(remedy: &str, option: &FileOption) -> String {
     }
 }
 
-fn entry_name(target: &own::RuleTarget) -> Result<EntryName, Status> {
-    let kind = WorkKind::try_from(target.kind).map_err(|_| {
-        Status::invalid_argument("kind: is unknown; use orchestrator, activity or entity")
-    })?;
+fn entry_name(target: &LimitTarget) -> Result<EntryName, Status> {
+    let kind = target.work_kind();
     let name = match kind {
         // People copy the name from an id such as `@chat@1`.
-        WorkKind::Entity => target.name.trim().trim_matches('@'),
-        _ => target.name.trim(),
+        WorkKind::Entity => target.name().trim().trim_matches('@'),
+        _ => target.name().trim(),
     };
     if name.is_empty() {
         return Err(Status::invalid_argument(

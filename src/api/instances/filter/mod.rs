@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 use crate::api::model::{InstanceStatus, SECOND, Time};
+use crate::engine::HubId;
 use crate::engine::read::{
     END_CAUSES, ListFilter, ListOrder, TextCondition, TextField, TextPattern, TimeRange, excerpt,
 };
@@ -86,31 +87,22 @@ fn is_time_key(key: &str) -> bool {
     choice::is(key, "created") || choice::is(key, "ended")
 }
 
-/// Returns the conditions of `base` together with those of `text`, and chooses the order of the list. Relative times
-/// refer to `now`. An error names the request field `field`.
+/// Returns the conditions of `text`, and chooses the order of the list. Relative times refer to `now`.
 ///
 /// The order selects the index that the search reads. For example, `error:TimeoutError ended:today` reads the failed instances by
 /// their end.
-pub(crate) fn parse(
-    field: &str,
-    text: &str,
-    base: ListFilter,
-    now: i64,
-) -> Result<ListFilter, Status> {
-    let invalid = |problem: String| Status::invalid_argument(format!("{field}: {problem}"));
+pub(crate) fn parse(text: &str, hub: HubId, now: i64) -> Result<ListFilter, Status> {
+    let invalid = |problem: String| Status::invalid_argument(format!("q: {problem}"));
     if text.len() > FILTER_BYTES {
         return Err(invalid(format!(
             "has {} bytes, the limit is {FILTER_BYTES}; use fewer words",
             text.len()
         )));
     }
-    let range = Some(TimeRange { from: base.from, before: base.before })
-        .filter(|it| *it != TimeRange::default());
-    let (created, ended) =
-        if base.order() == ListOrder::Ended { (None, range) } else { (range, None) };
+    let list = ListFilter { hub, ..Default::default() };
     let (reader, seen) = (TimeReader::utc(now), BTreeSet::new());
     let mut conditions =
-        Conditions { list: base, created, ended, only_active: false, reader, seen };
+        Conditions { list, created: None, ended: None, only_active: false, reader, seen };
     for word in words(&clean(text)) {
         conditions
             .add(word)

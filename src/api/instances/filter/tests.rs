@@ -4,7 +4,7 @@ use super::*;
 use crate::input::words::{exactly, quote};
 
 fn parsed(text: &str) -> Result<ListFilter, String> {
-    parse("q", text, ListFilter::default(), 10 * DAY).map_err(|status| status.message().to_owned())
+    parse(text, 0, 10 * DAY).map_err(|status| status.message().to_owned())
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn durahub(hub: &str, change: &Change) -> Option<CommandLine> {
             let line = |verb: &str| in_hub(&format!("schedule {verb}"), &[name]);
             let seconds = |seconds: &u32| format!("{seconds}s");
             match change {
-                ServerScheduleChange::Put { settings, revision } => {
+                ServerScheduleChange::Put { settings, revision, .. } => {
                     let is_new = *revision == Some(0);
                     let optional = "first,last,input,version-name,tag,zone,jitter,catch-up";
                     line(if is_new { "create" } else { "update" })
@@ -314,7 +314,7 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::ServerSchedule(ChangeSchedule { name, change }) => {
             let link = hub.join("server-schedules").join(name);
             match change {
-                ServerScheduleChange::Put { settings, revision: Some(0) } => {
+                ServerScheduleChange::Put { settings, revision: Some(0), .. } => {
                     ("PUT", link.with("onlyIfMissing", true), json!(settings))
                 }
                 ServerScheduleChange::Put { settings, .. } => ("PUT", link, json!(settings)),

@@ -285,7 +285,7 @@ async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Resul
         }
         Change::ServerSchedule(ChangeSchedule {
             name,
-            change: ServerScheduleChange::Put { settings, revision: Some(1..) },
+            change: ServerScheduleChange::Put { settings, revision: Some(1..), .. },
         }) => {
             schedule::keep_exact_texts(
                 settings,

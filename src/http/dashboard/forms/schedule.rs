@@ -32,6 +32,7 @@ pub(super) fn change_of(
         "create" | "update" => ServerScheduleChange::Put {
             settings: Box::new(settings(values, overlap, times)?),
             revision: if verb == "create" { Some(0) } else { values.get("revision").parse().ok() },
+            is_paused: false,
         },
         "pause" => ServerScheduleChange::Pause,
         "resume" => ServerScheduleChange::Resume,

@@ -106,7 +106,7 @@ fn row(
     let button = |verb: &str, label: &str| {
         let link = page.links.page(&format!("limit-{verb}"));
         form_button(
-            &link.with("kind", limit.kind).with("name", &limit.name).with("per-tag", per_tag),
+            &link.with("kind", &limit.kind).with("name", &limit.name).with("per-tag", per_tag),
             label,
         )
     };

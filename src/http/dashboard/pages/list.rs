@@ -10,7 +10,8 @@ use crate::api::Call;
 use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
 use crate::api::instances::list::DueHandler;
 use crate::api::model::{
-    Action, Failure, HubView, Instance, InstancePage, InstanceStatus, Time, entity_name,
+    Action, Failure, HubView, Instance, InstancePage, InstanceStatus, SearchOptions, Time,
+    entity_name,
 };
 use crate::http::dashboard::links::{ROOTS, Section};
 use crate::http::dashboard::page::{Content, Page, PageResult, Reply, redirect};
@@ -79,7 +80,7 @@ async fn filter_of(hub: &HubView, text: &str) -> String {
 }
 
 async fn has_match(hub: &HubView, filter: &str) -> bool {
-    hub.search(filter, "", 1, None).await.is_ok_and(|found| !found.items.is_empty())
+    hub.search(filter, "", 1, Default::default()).await.is_ok_and(|found| !found.items.is_empty())
 }
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
@@ -98,7 +99,10 @@ pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     }
     // An update of the page contains the time of its first row, so that new instances do not move the rows.
     let (token, newest) = (page.query.get("page"), Time::parse(page.query.get("newest")));
-    let found = match hub.search(filter, token, PAGE_ROWS, newest).await {
+    let found = match hub
+        .search(filter, token, PAGE_ROWS, SearchOptions { newest, ..Default::default() })
+        .await
+    {
         Err(status) if status.code() == Code::InvalidArgument => {
             let body = html! { (controls(&page, filter)) p.problem role="alert" { (sentence(status.message())) } };
             return Ok(Content {

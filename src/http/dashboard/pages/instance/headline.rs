@@ -1,6 +1,5 @@
 //! The first sentences of an instance's page: why the instance waits, or how it has ended.
 
-use durahub_proto::own::WaitingFor;
 use durahub_proto::wire;
 use maud::{Markup, html};
 use tonic::Status;
@@ -10,8 +9,8 @@ use super::states::failed_step;
 use super::{ending, repairs};
 use crate::api::Call;
 use crate::api::model::{
-    Execution, Failure, HubView, Instance, InstanceStatus, StepState, Time, WaitingReason,
-    entity_name, excerpt, is_nondeterminism, wraps_step_error,
+    Execution, Failure, HubView, Instance, InstanceStatus, StepState, Time, WaitingFor,
+    WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
 };
 use crate::http::dashboard::links::Section;
 use crate::http::dashboard::page::Page;
