@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use divan::Bencher;
-use durahub::engine::command::{COMMAND_SET, CompleteActivity, CompleteTurn, Start, TaskId};
-use durahub::engine::{Command, InstanceKey, InstanceSizes, Stamp, apply, read};
+use durahub_engine::command::{COMMAND_SET, CompleteActivity, CompleteTurn, Start, TaskId};
+use durahub_engine::{Command, InstanceKey, InstanceSizes, Stamp, apply, read};
 use durahub_proto::wire;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 

@@ -1,4 +1,4 @@
-//! The program `durahub`. All its code is in [`durahub::cli`].
+//! The program `durahub`. All its code is in [`durahub::commands`].
 
 use std::process::ExitCode;
 
@@ -10,5 +10,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     durahub_static_names::use_only_hosts_file_and_dns();
-    durahub::cli::main()
+    durahub::commands::main()
 }

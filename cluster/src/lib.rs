@@ -48,7 +48,7 @@ pub mod transport;
 
 mod controller;
 mod hash;
-pub(crate) mod metadata;
+mod metadata;
 pub mod net;
 pub mod peer;
 mod raft;
@@ -68,5 +68,5 @@ pub use partition::Partition;
 pub use peer::application::{ApplicationHandler, MessageChannel, PeerClient};
 pub use raft::group::Progress;
 pub use raft::leadership::Leadership;
+pub use store::FaultHook;
 pub use store::state::progress::CheckProgress;
-pub use store::{FAULT_EXIT_CODE, FaultHook};

@@ -9,7 +9,7 @@ use super::state::{InstanceRecord, TaskRecord};
 /// The tag with the priority of an orchestration or activity.
 pub const PRIORITY_TAG: &str = "durahub.priority";
 /// The tag whose values share the workers evenly.
-pub const FAIRNESS_TAG: &str = "durahub.fairness-key";
+pub(crate) const FAIRNESS_TAG: &str = "durahub.fairness-key";
 
 /// While two adjacent priorities wait, the better one gets this many items for each item of the other one. The results of
 /// commands depend on this number.

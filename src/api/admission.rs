@@ -4,9 +4,8 @@
 //! always accepts results of workers, and commands that end or suspend work.
 
 use durahub_cluster::AdmissionClass;
-
-use crate::engine::Command;
-use crate::engine::state::JobAction;
+use durahub_engine::Command;
+use durahub_engine::state::JobAction;
 
 /// Returns the admission class of a command.
 pub(crate) fn admission_class(command: &Command) -> AdmissionClass {

@@ -8,13 +8,12 @@ macro_rules! calls {
         /// A call, by the name in its audit line. That is the name of its gRPC method, if it has one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(clippy::enum_variant_names, reason = "the protocol has chosen the name `CallEntity`")]
-        pub(crate) enum Call { $($(#[$text])* $name,)* }
+        pub enum Call { $($(#[$text])* $name,)* }
 
         impl Call {
-            #[cfg(test)]
-            pub(crate) const ALL: &[Call] = &[$(Call::$name),*];
+            pub const ALL: &[Call] = &[$(Call::$name),*];
 
-            pub(crate) fn name(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self { $(Call::$name => stringify!($name),)* }
             }
         }

@@ -1,17 +1,17 @@
 //! Creates tracing spans for the two calls that can carry a trace context: `StartInstance` and `SignalEntity`.
 
+use durahub_base::telemetry::spans::{CallInfo, OpenCallSpan};
+use durahub_engine::HubId;
+use durahub_engine::state::entity_name;
 use durahub_proto::wire;
 use tonic::Status;
 
 use super::Api;
-use crate::engine::HubId;
-use crate::engine::state::entity_name;
-use crate::telemetry::spans::{CallInfo, OpenCallSpan};
 
 impl Api {
     /// Begins the span of a `StartInstance` call. `trace_header` is the W3C trace context that an instrumented client
     /// sends as a header. Returns `None` if spans are not recorded.
-    pub(crate) fn start_span(
+    pub fn start_span(
         &self,
         hub: HubId,
         request: &wire::CreateInstanceRequest,
@@ -29,7 +29,7 @@ impl Api {
     }
 
     /// Begins the span of a `SignalEntity` call. The parameters and the result are the same as for [`Api::start_span`].
-    pub(crate) fn signal_span(
+    pub fn signal_span(
         &self,
         hub: HubId,
         request: &wire::SignalEntityRequest,
@@ -48,7 +48,7 @@ impl Api {
 }
 
 /// Ends the tracing span of a call. `instance` extracts the instance id from the response.
-pub(crate) fn end<T>(
+pub fn end<T>(
     span: Option<OpenCallSpan>,
     response: &Result<T, Status>,
     instance: impl FnOnce(&T) -> Option<&str>,

@@ -12,34 +12,34 @@ use std::collections::VecDeque;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use durahub_engine::ListCursor;
+use durahub_engine::read::Query;
 use durahub_proto::Text;
+use durahub_runtime::partition::state_machine::Partition;
 use futures::future::try_join_all;
 use prost::Message;
 use tonic::Status;
 
 use super::{Api, SEND_LIMIT, read_partition};
-use crate::engine::ListCursor;
-use crate::engine::read::Query;
-use crate::partition::state_machine::Partition;
 
 /// Default number of entries on a page (R2.75, R2.82, R2.102).
-pub(super) const PAGE: usize = 100;
+pub(crate) const PAGE: usize = 100;
 /// Maximum number of entries on a page.
-pub(super) const PAGE_MAX: usize = 1000;
+pub(crate) const PAGE_MAX: usize = 1000;
 /// Maximum number of entries that one read of a partition returns.
 const SLICE_MAX: usize = 128;
 /// A page ends after the server has read this number of rows, even if the page has fewer entries than requested. This
 /// happens only if few entries match the conditions of the list.
 const ROWS_MAX: u64 = 20_000;
 /// Maximum number of pages that the node builds at the same time. Further list calls wait.
-pub(super) const PAGES_AT_ONCE: usize = 4;
+pub(crate) const PAGES_AT_ONCE: usize = 4;
 /// Number of bytes in a message that are reserved for everything except the entries.
 const PAGE_OVERHEAD: usize = 4 * 1024;
 /// Number of bytes that the encoding of a page adds to each entry.
 const ENTRY_OVERHEAD: usize = 8;
 
 /// A query for a slice of a list. A slice consists of successive entries that one partition stores.
-pub(super) trait SliceQuery: Query {
+pub(crate) trait SliceQuery: Query {
     /// An entry of the list.
     type Entry: Send + Sync;
 
@@ -51,22 +51,22 @@ pub(super) trait SliceQuery: Query {
 }
 
 /// Successive entries of a list, all from one partition.
-pub(super) struct Slice<T> {
+pub(crate) struct Slice<T> {
     /// The entries with their cursors, in the order of the list.
-    pub(super) entries: VecDeque<(ListCursor, T)>,
+    pub(crate) entries: VecDeque<(ListCursor, T)>,
     /// Cursor up to which the partition was read. `None` if the partition has no further entries.
-    pub(super) reached: Option<ListCursor>,
+    pub(crate) reached: Option<ListCursor>,
     /// Number of rows that the partition has read.
-    pub(super) rows: u64,
+    pub(crate) rows: u64,
 }
 
 /// A page of a list.
-pub(super) struct Page<T> {
-    pub(super) entries: Vec<T>,
+pub(crate) struct Page<T> {
+    pub(crate) entries: Vec<T>,
     /// The next page begins after this cursor. `None` if this is the last page.
-    pub(super) next: Option<ListCursor>,
+    pub(crate) next: Option<ListCursor>,
     /// Number of rows that the partitions have read to find the entries.
-    pub(super) rows: u64,
+    pub(crate) rows: u64,
 }
 
 impl Api {
@@ -75,7 +75,7 @@ impl Api {
     /// The node builds only a few pages at the same time. If this function waited for memory for the response, clients
     /// that do not read their responses could block the lists of all other clients. Therefore the caller must reserve
     /// this memory before the call.
-    pub(super) async fn read_page<Q: SliceQuery<Entry: Message>>(
+    pub(crate) async fn read_page<Q: SliceQuery<Entry: Message>>(
         &self,
         query: Q,
         after: Option<ListCursor>,
@@ -87,7 +87,7 @@ impl Api {
     /// Reads a page in two steps. First, the partitions return references to the entries, for example ids. Then the
     /// function `load` reads the entries. It receives at most `batch` references at a time, and omits entries that no
     /// longer belong to the list.
-    pub(super) async fn read_and_load_page<Q, T, F>(
+    pub(crate) async fn read_and_load_page<Q, T, F>(
         &self,
         query: Q,
         after: Option<ListCursor>,
@@ -128,7 +128,7 @@ impl Api {
 
 impl<T: Message> Page<T> {
     /// Fails if the only entry exceeds what the client accepts. Earlier pages contain all entries before this one.
-    pub(super) fn check_size(&self, limit: usize, id: fn(&T) -> &str) -> Result<(), Status> {
+    pub(crate) fn check_size(&self, limit: usize, id: fn(&T) -> &str) -> Result<(), Status> {
         let [entry] = &self.entries[..] else { return Ok(()) };
         let limit = limit.max(SEND_LIMIT);
         let bytes = entry.encoded_len();
@@ -227,7 +227,7 @@ impl<Q: SliceQuery> MergedList<Q> {
 }
 
 /// Converts the page size in a request of an SDK. 0 means the default size.
-pub(super) fn page_size(field: &str, requested: i32) -> Result<usize, Status> {
+pub(crate) fn page_size(field: &str, requested: i32) -> Result<usize, Status> {
     match usize::try_from(requested) {
         Ok(0) => Ok(PAGE),
         Ok(requested) => Ok(requested.min(PAGE_MAX)),
@@ -240,7 +240,7 @@ pub(super) fn page_size(field: &str, requested: i32) -> Result<usize, Status> {
 /// Content of a page token for lists of orchestrations: the cursor at which the next page begins. For clients, the
 /// token is opaque text.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct PageToken {
+pub(crate) struct PageToken {
     /// Number that identifies the order of the list, for example the order by id. A token is valid only for lists with
     /// the same order.
     #[prost(int32, tag = "1")]
@@ -258,7 +258,7 @@ pub(super) struct PageToken {
 
 impl PageToken {
     /// Encodes the token for the next page. Returns `None` after the last page.
-    pub(super) fn encode_next(order: i32, next: Option<ListCursor>) -> Option<String> {
+    pub(crate) fn encode_next(order: i32, next: Option<ListCursor>) -> Option<String> {
         let ListCursor { time, instance } = next?;
         let padded = format!("{instance:A<width$}", width = instance.len().next_multiple_of(4));
         let id = URL_SAFE_NO_PAD.decode(padded).unwrap_or_default();
@@ -272,7 +272,7 @@ impl PageToken {
     }
 
     /// Decodes the token of a request. An unset or empty token means the first page (R2.78, R2.82).
-    pub(super) fn parse(
+    pub(crate) fn parse(
         field: &str,
         token: Option<&Text>,
         order: i32,
@@ -288,7 +288,7 @@ impl PageToken {
 }
 
 /// Error for a page token that does not belong to the requested list. `field` is the name of the request field.
-pub(super) fn wrong_token(field: &str) -> Status {
+pub(crate) fn wrong_token(field: &str) -> Status {
     Status::invalid_argument(format!(
         "{field}: does not belong to this list; leave it unset for the first page, then send the token of the previous \
          page with the same filter"

@@ -1,12 +1,11 @@
 //! Converts errors to gRPC status codes and reasons (contract section 1.10).
 
 use durahub_cluster::Error;
+use durahub_engine::Rejection;
 use durahub_proto::ErrorReason;
+use durahub_runtime::dispatch::CompletionError;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
-
-use crate::dispatch::CompletionError;
-use crate::engine::Rejection;
 
 /// Header that tells gRPC clients after how many milliseconds they should repeat the call.
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
@@ -89,7 +88,7 @@ pub(crate) fn from_completion_error(error: CompletionError) -> Status {
 }
 
 /// Turns the error for something that does not exist into `None`.
-pub(super) fn unless_missing<T>(result: Result<T, Status>) -> Result<Option<T>, Status> {
+pub(crate) fn unless_missing<T>(result: Result<T, Status>) -> Result<Option<T>, Status> {
     match result {
         Err(status) if status.code() == tonic::Code::NotFound => Ok(None),
         result => result.map(Some),

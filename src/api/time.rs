@@ -24,23 +24,23 @@ const LAST_TIME: i64 = 7_258_118_400 * SECOND;
 /// A request to move the clock forward.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AdvanceTime {
-    pub(crate) milliseconds: u64,
+pub struct AdvanceTime {
+    pub milliseconds: u64,
 }
 
 /// The clock after it has moved.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AdvancedTime {
-    pub(crate) now: Time,
+pub struct AdvancedTime {
+    pub now: Time,
     /// Whether the clock has moved on while work was still running. The timers that this work creates are then late.
-    pub(crate) has_left_work_running: bool,
+    pub has_left_work_running: bool,
 }
 
 impl Api {
     /// Moves the clock to the next timer whenever the node is idle, until the future is dropped. With `needs_waiter`, a client must
     /// also be waiting for the end of an orchestration.
-    pub(crate) async fn skip_time(self, needs_waiter: bool) {
+    pub async fn skip_time(self, needs_waiter: bool) {
         let may_skip =
             || self.is_alone() && (!needs_waiter || self.0.dispatch.watchers().awaits_an_end());
         loop {

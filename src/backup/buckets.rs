@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use durahub_base::input::size;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientConfigKey, ObjectStore};
-
-use crate::input::size;
 
 /// Size of a part. S3 and Google allow 10,000 parts, so this size allows a file of 97 GiB.
 const PART_BYTES: usize = 10 << 20;
@@ -49,7 +48,7 @@ const HINTS: [(&str, &str); 8] = [
 ];
 
 /// Returns `None` for an unknown scheme.
-pub(super) fn open(
+pub(crate) fn open(
     scheme: &str,
     bucket: &str,
 ) -> object_store::Result<Option<Arc<dyn ObjectStore>>> {
@@ -95,19 +94,19 @@ fn azure_from_env() -> MicrosoftAzureBuilder {
 }
 
 /// Whether a read has failed because the bucket has moved the file to an archive tier.
-pub(super) fn is_archived(error: &anyhow::Error) -> bool {
+pub(crate) fn is_archived(error: &anyhow::Error) -> bool {
     let text = format!("{error:#}");
     text.contains("BlobArchived") || text.contains("InvalidObjectState")
 }
 
 /// Returns the end of a sentence with the remedy for an error. Empty if none is known.
-pub(super) fn hint_for(error: &str) -> &'static str {
+pub(crate) fn hint_for(error: &str) -> &'static str {
     HINTS.iter().find(|(sign, _)| error.contains(sign)).map_or("", |(_, hint)| hint)
 }
 
 /// The size of a snapshot is unknown before its end, and some stores need equal parts. So only the operator can choose.
 /// Like the other settings of a bucket, this one is a variable.
-pub(super) fn part_bytes() -> anyhow::Result<usize> {
+pub(crate) fn part_bytes() -> anyhow::Result<usize> {
     let Some(text) = std::env::var("BACKUP_PART_SIZE").ok().filter(|it| !it.is_empty()) else {
         return Ok(PART_BYTES);
     };

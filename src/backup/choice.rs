@@ -15,18 +15,18 @@ use super::timeline::{Stretch, fitting};
 const NEWEST: i64 = i64::MAX;
 
 /// The state that a restore will reach.
-pub(crate) struct Choice {
-    pub(crate) backup: StoredBackup,
-    pub(super) log: Option<LogToApply>,
-    pub(crate) warnings: Vec<String>,
+pub struct Choice {
+    pub backup: StoredBackup,
+    pub log: Option<LogToApply>,
+    pub warnings: Vec<String>,
     millis: i64,
 }
 
 /// The part of a chain between a base and a restore point.
-pub(super) struct LogToApply {
-    pub(super) chain: Chain,
-    pub(super) base: ChainLink,
-    pub(super) restore_point: RestorePoint,
+pub struct LogToApply {
+    pub(crate) chain: Chain,
+    pub(crate) base: ChainLink,
+    pub(crate) restore_point: RestorePoint,
 }
 
 /// The best that one backup offers for the wanted time.
@@ -46,7 +46,7 @@ impl From<StoredBackup> for Choice {
 impl Choice {
     /// Finds the last state at or before `at`, or the newest one. `from` is a location, a chain or one backup. Without `at`,
     /// one backup stands for exactly its own state.
-    pub(crate) async fn find(from: &Location, at: Option<i64>) -> anyhow::Result<Choice> {
+    pub async fn find(from: &Location, at: Option<i64>) -> anyhow::Result<Choice> {
         let wanted = at.map_or(NEWEST, |nanos| nanos.div_euclid(NANOS_PER_MILLI));
         if let Some(backup) = StoredBackup::open(from).await? {
             if at.is_none() {
@@ -62,7 +62,7 @@ impl Choice {
     }
 
     /// The time of the state, in milliseconds since the Unix epoch.
-    pub(crate) fn millis(&self) -> i64 {
+    pub fn millis(&self) -> i64 {
         self.millis
     }
 
@@ -91,7 +91,7 @@ impl Choice {
         }
     }
 
-    pub(crate) fn has_log(&self) -> bool {
+    pub fn has_log(&self) -> bool {
         self.log.is_some()
     }
 }

@@ -9,19 +9,19 @@ use age::stream::StreamWriter;
 use age::{Decryptor, Encryptor, Identity, Recipient};
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
+use durahub_base::input::age_key;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use super::manifest::hex;
-use crate::input::age_key;
 
 /// The keys for which a backup is encrypted. Without a key, it is not encrypted.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PublicKeys(Vec<String>);
+pub struct PublicKeys(Vec<String>);
 
 impl PublicKeys {
     /// Checks keys as a user has written them.
-    pub(crate) fn parse(texts: &[String]) -> anyhow::Result<PublicKeys> {
+    pub fn parse(texts: &[String]) -> anyhow::Result<PublicKeys> {
         let key = |text: &String| age_key::public_key(text).map(|(key, _)| key);
         let keys = texts.iter().map(key).collect::<Result<_, _>>();
         let keys = PublicKeys(keys.map_err(|problem| anyhow!(problem))?);
@@ -29,17 +29,17 @@ impl PublicKeys {
         Ok(keys)
     }
 
-    pub(super) fn texts(&self) -> &[String] {
+    pub(crate) fn texts(&self) -> &[String] {
         &self.0
     }
 
     /// A short text that differs for other keys. A post-quantum key has 2,000 characters.
-    pub(super) fn fingerprint(&self) -> String {
+    pub(crate) fn fingerprint(&self) -> String {
         hex(digest(&SHA256, self.0.join(",").as_bytes()))
     }
 
     /// Each file gets a random key of its own.
-    pub(super) fn begin_file(&self) -> anyhow::Result<FileEncryption> {
+    pub(crate) fn begin_file(&self) -> anyhow::Result<FileEncryption> {
         let output = Output::default();
         if self.0.is_empty() {
             return Ok(FileEncryption { writer: None, output });
@@ -55,21 +55,21 @@ impl PublicKeys {
 }
 
 /// Encrypts one file piece by piece, or leaves the pieces as they are.
-pub(super) struct FileEncryption {
+pub(crate) struct FileEncryption {
     writer: Option<StreamWriter<Output>>,
     output: Output,
 }
 
 impl FileEncryption {
     /// Returns the next bytes of the file.
-    pub(super) fn add(&mut self, piece: Vec<u8>) -> io::Result<Bytes> {
+    pub(crate) fn add(&mut self, piece: Vec<u8>) -> io::Result<Bytes> {
         let Some(writer) = &mut self.writer else { return Ok(piece.into()) };
         writer.write_all(&piece)?;
         Ok(self.output.take())
     }
 
     /// Returns the last bytes of the file.
-    pub(super) fn finish(self) -> io::Result<Bytes> {
+    pub(crate) fn finish(self) -> io::Result<Bytes> {
         self.writer.map(StreamWriter::finish).transpose()?;
         Ok(self.output.take())
     }
@@ -101,7 +101,7 @@ pub(crate) struct SecretKeys(Arc<[Box<dyn Identity + Send + Sync>]>);
 
 impl SecretKeys {
     /// Reads a file of keys. One must fit the `public_keys` of the backup, unless that list is empty.
-    pub(super) fn read(path: &Path, public_keys: &[String]) -> anyhow::Result<SecretKeys> {
+    pub(crate) fn read(path: &Path, public_keys: &[String]) -> anyhow::Result<SecretKeys> {
         let name = path.display().to_string();
         ensure!(
             !age_key::contains_secret(&name),
@@ -121,7 +121,7 @@ impl SecretKeys {
         Ok(SecretKeys(file.into_identities()?.into()))
     }
 
-    pub(super) fn decrypt<R: Read>(&self, file: R) -> io::Result<impl Read + use<R>> {
+    pub(crate) fn decrypt<R: Read>(&self, file: R) -> io::Result<impl Read + use<R>> {
         let keys = self.0.iter().map(|key| &**key as &dyn Identity);
         let reader = Decryptor::new(file).and_then(|file| file.decrypt(keys));
         reader.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))
@@ -129,6 +129,6 @@ impl SecretKeys {
 }
 
 /// Lists public keys for an error. A post-quantum key has 2,000 characters, so only its beginning is shown.
-pub(super) fn describe<'a>(keys: impl Iterator<Item = &'a str>) -> String {
+pub(crate) fn describe<'a>(keys: impl Iterator<Item = &'a str>) -> String {
     keys.map(|key| format!("{key:.62}")).collect::<Vec<_>>().join(", ")
 }

@@ -6,14 +6,13 @@
 use std::collections::BTreeMap;
 
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
-
-use crate::engine::command::{COMMAND_SET, SetFrozen, SetHubSettings, SetRetention};
-use crate::engine::state::HubRecord;
-use crate::engine::{self, Command, InstanceSizes, Stamp, read};
-use crate::partition::state_machine::EngineView;
+use durahub_engine::command::{COMMAND_SET, SetFrozen, SetHubSettings, SetRetention};
+use durahub_engine::state::HubRecord;
+use durahub_engine::{self as engine, Command, InstanceSizes, Stamp, read};
+use durahub_runtime::partition::state_machine::EngineView;
 
 /// Applies the commands of `durahub hub freeze` to the loaded groups. Blocks the calling thread.
-pub(super) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Result<()> {
+pub(crate) fn freeze_all(restore: &Restore, point: RestorePoint) -> std::io::Result<()> {
     let stamp = Stamp { now: point.time, seed: 0, sequence: 0 };
     let mut hubs = BTreeMap::new();
     for group in 0..=point.partitions {

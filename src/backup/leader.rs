@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_base::telemetry::metrics::BACKUP_FAILURES;
 use durahub_cluster::Leadership;
 use durahub_cluster::admin::AdminService;
 use durahub_cluster::backup::log_source::LogSource;
@@ -12,13 +13,12 @@ use tokio::sync::watch;
 use super::origin::Origin;
 use super::record::Record;
 use super::schedule::{BackupSchedule, RETRY_PAUSE};
-use crate::telemetry::metrics::BACKUP_FAILURES;
 
 /// First pause after a failed start. It doubles.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs until the future is dropped. Without a schedule, the cluster still needs its number for `durahub backup`.
-pub(crate) async fn run_as_leader(
+pub async fn run_as_leader(
     mut leadership: watch::Receiver<Leadership>,
     source: LogSource,
     cluster: Arc<dyn AdminService>,

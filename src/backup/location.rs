@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
+use durahub_base::input::file;
 use durahub_cluster::platform::open_for_sync;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
@@ -15,12 +16,11 @@ use object_store::{GetOptions, ListResult, ObjectStore, ObjectStoreExt as _, Put
 use tokio::task::spawn_blocking;
 
 use super::buckets;
-use crate::input::file;
 
 /// A directory, or a prefix in a bucket. The directory need not exist.
 #[derive(Clone)]
-pub(crate) struct Location {
-    pub(super) store: Arc<dyn ObjectStore>,
+pub struct Location {
+    pub(crate) store: Arc<dyn ObjectStore>,
     prefix: Path,
     /// The location as the user has written it.
     text: String,
@@ -30,7 +30,7 @@ pub(crate) struct Location {
 
 impl Location {
     /// Reads a path, or a URL such as `s3://BUCKET/PREFIX`.
-    pub(crate) fn parse(text: &str) -> anyhow::Result<Location> {
+    pub fn parse(text: &str) -> anyhow::Result<Location> {
         let invalid = || format!("cannot use the location {text:?}");
         let (store, prefix, directory): (Arc<dyn ObjectStore>, _, _) = match text.split_once("://")
         {
@@ -71,7 +71,7 @@ impl Location {
     }
 
     /// The directory with this name inside this location.
-    pub(super) fn child(&self, name: &str) -> Location {
+    pub(crate) fn child(&self, name: &str) -> Location {
         Location {
             store: Arc::clone(&self.store),
             prefix: self.file(name),
@@ -81,7 +81,7 @@ impl Location {
     }
 
     /// The location that contains this directory.
-    pub(super) fn parent(&self) -> Location {
+    pub(crate) fn parent(&self) -> Location {
         let mut parts: Vec<_> = self.prefix.parts().collect();
         parts.pop();
         let text = match self.text.strip_suffix(self.name()) {
@@ -100,28 +100,28 @@ impl Location {
         }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.prefix.filename().unwrap_or_default()
     }
 
     /// A text that is the same for all ways to write the path of a directory.
-    pub(super) fn full_name(&self) -> String {
+    pub(crate) fn full_name(&self) -> String {
         self.directory.as_ref().map_or_else(|| self.text.clone(), |it| it.display().to_string())
     }
 
-    pub(super) fn file(&self, name: &str) -> Path {
+    pub(crate) fn file(&self, name: &str) -> Path {
         self.prefix.clone().join(name)
     }
 
     /// The directories inside this location, in the order of their names.
-    pub(super) async fn children(&self) -> anyhow::Result<Vec<Location>> {
+    pub(crate) async fn children(&self) -> anyhow::Result<Vec<Location>> {
         let mut directories = self.list().await?.common_prefixes;
         directories.sort();
         Ok(directories.iter().filter_map(Path::filename).map(|name| self.child(name)).collect())
     }
 
     /// The names and the sizes of the files inside this location.
-    pub(super) async fn files(&self) -> anyhow::Result<Vec<(String, u64)>> {
+    pub(crate) async fn files(&self) -> anyhow::Result<Vec<(String, u64)>> {
         let files = self.list().await?.objects.into_iter();
         Ok(files.filter_map(|it| Some((it.location.filename()?.to_owned(), it.size))).collect())
     }
@@ -131,25 +131,25 @@ impl Location {
         listing.map_err(flatten).with_context(|| format!("cannot list {self}"))
     }
 
-    pub(crate) async fn has_files(&self) -> anyhow::Result<bool> {
+    pub async fn has_files(&self) -> anyhow::Result<bool> {
         Ok(!self.files().await?.is_empty())
     }
 
     /// Unlike [`Location::contains`], this also finds a file that the store refuses to read.
-    pub(super) async fn lists(&self, name: &str) -> anyhow::Result<bool> {
+    pub(crate) async fn lists(&self, name: &str) -> anyhow::Result<bool> {
         Ok(self.files().await?.iter().any(|(listed, _)| listed == name))
     }
 
-    pub(super) async fn contains(&self, name: &str) -> anyhow::Result<bool> {
+    pub(crate) async fn contains(&self, name: &str) -> anyhow::Result<bool> {
         Ok(self.read_range(name, Some(0..1)).await?.is_some())
     }
 
     /// Reads a small file. Returns `None` if the file does not exist.
-    pub(super) async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+    pub(crate) async fn read(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         self.read_range(name, None).await
     }
 
-    pub(super) async fn read_range(
+    pub(crate) async fn read_range(
         &self,
         name: &str,
         range: Option<Range<u64>>,
@@ -162,12 +162,12 @@ impl Location {
         }
     }
 
-    pub(super) async fn write(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
+    pub(crate) async fn write(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
         self.put(name, content.into(), PutMode::Overwrite).await
     }
 
     /// Like [`Location::write`], but fails if the file exists.
-    pub(super) async fn create(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
+    pub(crate) async fn create(&self, name: &str, content: Vec<u8>) -> anyhow::Result<()> {
         let content = Bytes::from(content);
         let created = self.put(name, content.clone(), PutMode::Create).await;
         // In a directory, the store needs a hard link for this, and many network drives have none.
@@ -194,7 +194,7 @@ impl Location {
         write.await.with_context(|| format!("cannot write {self}/{name}"))
     }
 
-    pub(super) async fn delete_files(&self, names: Vec<String>) -> anyhow::Result<()> {
+    pub(crate) async fn delete_files(&self, names: Vec<String>) -> anyhow::Result<()> {
         let files: Vec<_> = names.iter().map(|name| Ok(self.file(name))).collect();
         let deletions = self.store.delete_stream(futures::stream::iter(files).boxed());
         let deleted = deletions.map_ok(drop).try_collect::<()>().await;
@@ -202,7 +202,7 @@ impl Location {
     }
 
     /// Deletes this location with all its files. The file `first` is deleted before the others.
-    pub(super) async fn delete(&self, first: &str) -> anyhow::Result<()> {
+    pub(crate) async fn delete(&self, first: &str) -> anyhow::Result<()> {
         let delete = async {
             self.delete_if_present(&self.file(first)).await?;
             match &self.directory {
@@ -227,7 +227,7 @@ impl Location {
     }
 
     /// Deletes a directory whose listing is empty. If that listing was wrong, the files stay.
-    pub(super) async fn delete_if_empty(&self) -> anyhow::Result<()> {
+    pub(crate) async fn delete_if_empty(&self) -> anyhow::Result<()> {
         let deleted = match self.directory.clone() {
             Some(directory) => {
                 spawn_blocking(move || delete_leftover(&directory)).await?.map_err(flatten)
@@ -261,7 +261,7 @@ impl fmt::Display for Location {
 }
 
 /// Keeps only the text and the root cause of an error of the store. Each error of the store repeats the text of its source.
-pub(super) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
+pub(crate) fn flatten(error: impl Into<anyhow::Error>) -> anyhow::Error {
     let error = error.into();
     let (text, cause) = (error.to_string(), error.root_cause().to_string());
     let text = if text.contains(&cause) { text } else { format!("{text}: {cause}") };

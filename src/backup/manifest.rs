@@ -10,21 +10,21 @@ use prost_types::Timestamp;
 use ring::digest::Digest;
 use serde::{Deserialize, Serialize};
 
-pub(super) const MANIFEST: &str = "manifest.json";
-pub(super) const CHECKSUMS: &str = "SHA256SUMS";
+pub(crate) const MANIFEST: &str = "manifest.json";
+pub(crate) const CHECKSUMS: &str = "SHA256SUMS";
 
-pub(super) const NANOS_PER_MILLI: i64 = 1_000_000;
+pub(crate) const NANOS_PER_MILLI: i64 = 1_000_000;
 /// The clocks of two nodes may differ by this much, and neither counts as wrong.
-pub(super) const CLOCK_TOLERANCE_MILLIS: i64 = 60_000;
+pub(crate) const CLOCK_TOLERANCE_MILLIS: i64 = 60_000;
 
 /// Newest format of a backup that this version can read. Only encrypted backups have this format, so that older
 /// versions can read the others.
-pub(super) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 2;
 const PLAIN_FORMAT: u32 = 1;
 
 /// The occasion of a backup. Retention deletes only scheduled backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum BackupKind {
+pub enum BackupKind {
     Manual,
     Scheduled,
     /// The backup contains the replicas that remained after the loss of a quorum.
@@ -33,22 +33,22 @@ pub(crate) enum BackupKind {
 
 /// The parts of the name of a backup. The order of the names is the order of their times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BackupName {
+pub(crate) struct BackupName {
     /// Milliseconds since the Unix epoch.
-    pub(super) millis: i64,
+    pub(crate) millis: i64,
     /// Identifies the cluster. See [`short_origin`].
-    pub(super) origin: u32,
-    pub(super) kind: BackupKind,
+    pub(crate) origin: u32,
+    pub(crate) kind: BackupKind,
 }
 
 /// Shortens `BackupHeader::origin` for the name of a backup.
-pub(super) fn short_origin(origin: u64) -> u32 {
+pub(crate) fn short_origin(origin: u64) -> u32 {
     (origin >> 32) as u32
 }
 
 impl BackupName {
     /// Returns `None` if the name does not belong to a backup.
-    pub(super) fn parse(name: &str) -> Option<BackupName> {
+    pub(crate) fn parse(name: &str) -> Option<BackupName> {
         let mut parts = name.splitn(3, '_');
         let (date, time) = parts.next()?.split_once('T')?;
         let time: Timestamp = format!("{date}T{}", time.replace('-', ":")).parse().ok()?;
@@ -79,80 +79,80 @@ impl fmt::Display for BackupName {
 
 /// Content of the file `manifest.json`. `BackupHeader` explains the fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Manifest {
-    pub(super) format: u32,
+pub struct Manifest {
+    pub format: u32,
     /// Version of the program that has written the backup.
-    pub(crate) version: String,
-    pub(crate) cluster: String,
-    pub(crate) partitions: u32,
-    pub(crate) time: i64,
-    pub(super) command_set: u32,
-    pub(super) log_index: u64,
+    pub version: String,
+    pub cluster: String,
+    pub partitions: u32,
+    pub time: i64,
+    pub command_set: u32,
+    pub log_index: u64,
     /// The groups that have a snapshot.
-    pub(super) groups: Vec<u32>,
+    pub groups: Vec<u32>,
     /// Size of all snapshot files.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// The public keys for which the snapshots are encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) encrypted_for: Vec<String>,
+    pub encrypted_for: Vec<String>,
     /// Only set with continuous backups. Older versions ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) log: Option<ChainLink>,
+    pub log: Option<ChainLink>,
     /// What the clock showed, in nanoseconds. After a clock was ahead, `time` is later. Versions up to 0.1.1 do not write it.
     #[serde(rename = "moment", default, skip_serializing_if = "Option::is_none")]
     clock_time: Option<i64>,
     /// The sum of the log indexes of all groups, which orders the states of one cluster without a clock. It is missing in a
     /// backup without a quorum, and up to version 0.1.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) entries: Option<u64>,
+    pub entries: Option<u64>,
 }
 
 /// Says where the log after a backup is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ChainLink {
+pub struct ChainLink {
     /// The name of a directory beside the backup.
-    pub(super) chain: String,
+    pub(crate) chain: String,
     /// The backup contains all entries up to the end of this file, and perhaps some of the next files.
-    pub(super) after_file: u64,
+    pub(crate) after_file: u64,
     /// The backup was stored before its time, because the chain needed it. It does not count for `backup.keep`.
-    pub(super) extra: bool,
+    pub(crate) extra: bool,
     /// The time of the backup, in milliseconds since the Unix epoch.
-    pub(super) millis: i64,
+    pub(crate) millis: i64,
     /// The index of each group's last entry in the backup.
-    pub(super) indexes: Vec<u64>,
+    pub(crate) indexes: Vec<u64>,
     /// The ends of the chains that the cluster wrote before this one, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) earlier_chains: Vec<LastFile>,
+    pub(crate) earlier_chains: Vec<LastFile>,
     /// The latest time of the streak before that of this backup. If the cluster was idle, it is later than the last restore point.
     #[serde(rename = "time_before_run", default, skip_serializing_if = "Option::is_none")]
-    pub(super) time_before_streak: Option<i64>,
+    pub(crate) time_before_streak: Option<i64>,
 }
 
 /// The file with which a chain ended, as far as its cluster knew.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LastFile {
-    pub(super) chain: String,
-    pub(super) number: u64,
-    pub(super) id: u64,
+    pub(crate) chain: String,
+    pub(crate) number: u64,
+    pub(crate) id: u64,
 }
 
 /// The part of a [`ChainLink`] that retention needs. It is the name of an empty file in the backup, such as
 /// `base.chain_9f3a01bc_5e0c77d2.17`, so it is known even if the store refuses to read the backup.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct BaseMark {
-    pub(super) chain: String,
-    pub(super) after_file: u64,
-    pub(super) is_extra: bool,
+    pub(crate) chain: String,
+    pub(crate) after_file: u64,
+    pub(crate) is_extra: bool,
 }
 
 impl ChainLink {
-    pub(super) fn mark(&self) -> BaseMark {
+    pub(crate) fn mark(&self) -> BaseMark {
         BaseMark { chain: self.chain.clone(), after_file: self.after_file, is_extra: self.extra }
     }
 }
 
 impl BaseMark {
-    pub(super) fn parse(name: &str) -> Option<BaseMark> {
+    pub(crate) fn parse(name: &str) -> Option<BaseMark> {
         let (kind, rest) = name.split_once('.')?;
         let (chain, number) = rest.split_once('.')?;
         let is_extra = match kind {
@@ -172,7 +172,7 @@ impl fmt::Display for BaseMark {
 }
 
 impl Manifest {
-    pub(super) fn of(
+    pub(crate) fn of(
         header: &BackupHeader,
         encrypted_for: &[String],
         link: Option<ChainLink>,
@@ -203,60 +203,60 @@ impl Manifest {
     }
 
     /// The time of the state by the clock of the node, in milliseconds since the Unix epoch.
-    pub(super) fn millis(&self) -> i64 {
+    pub(crate) fn millis(&self) -> i64 {
         let of_link = self.log.as_ref().map(|link| link.millis);
         of_link.unwrap_or_else(|| self.clock_time.unwrap_or(self.time) / NANOS_PER_MILLI)
     }
 
-    pub(crate) fn is_encrypted(&self) -> bool {
+    pub fn is_encrypted(&self) -> bool {
         !self.encrypted_for.is_empty()
     }
 
-    pub(super) fn snapshot_name(&self, group: u32) -> String {
+    pub(crate) fn snapshot_name(&self, group: u32) -> String {
         format!("partition-{group}.snapshot.gz{}", if self.is_encrypted() { ".age" } else { "" })
     }
 }
 
 /// Formats nanoseconds since the Unix epoch as a time in UTC, with whole seconds.
-pub(crate) fn format_time(nanos: i64) -> String {
+pub fn format_time(nanos: i64) -> String {
     Timestamp { seconds: nanos.div_euclid(1_000_000_000), nanos: 0 }.to_string()
 }
 
 /// Formats the time of a restore point exactly, so that `--at` with this text finds it again.
-pub(crate) fn format_millis(millis: i64) -> String {
+pub fn format_millis(millis: i64) -> String {
     let nanos = (millis.rem_euclid(1000) * NANOS_PER_MILLI) as i32;
     Timestamp { seconds: millis.div_euclid(1000), nanos }.to_string()
 }
 
 /// Returns the beginning of a hash as a number.
-pub(super) fn id_of(hash: Digest) -> u128 {
+pub(crate) fn id_of(hash: Digest) -> u128 {
     hash.as_ref().iter().take(16).fold(0, |id, byte| id << 8 | u128::from(*byte))
 }
 
 /// The SHA-256 of each file, in the format of the program `sha256sum`.
 #[derive(Clone, Default)]
-pub(super) struct Checksums(BTreeMap<String, String>);
+pub(crate) struct Checksums(BTreeMap<String, String>);
 
 impl Checksums {
-    pub(super) fn parse(text: &str) -> Checksums {
+    pub(crate) fn parse(text: &str) -> Checksums {
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         Checksums(lines.map(|(hash, name)| (name.to_owned(), hash.to_owned())).collect())
     }
 
-    pub(super) fn add(&mut self, name: &str, digest: Digest) {
+    pub(crate) fn add(&mut self, name: &str, digest: Digest) {
         self.0.insert(name.to_owned(), hex(digest));
     }
 
-    pub(super) fn matches(&self, name: &str, digest: Digest) -> bool {
+    pub(crate) fn matches(&self, name: &str, digest: Digest) -> bool {
         self.0.get(name) == Some(&hex(digest))
     }
 
-    pub(super) fn to_text(&self) -> String {
+    pub(crate) fn to_text(&self) -> String {
         self.0.iter().fold(String::new(), |text, (name, hash)| text + hash + "  " + name + "\n")
     }
 }
 
-pub(super) fn hex(digest: Digest) -> String {
+pub(crate) fn hex(digest: Digest) -> String {
     data_encoding::HEXLOWER.encode(digest.as_ref())
 }
 

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::bail;
+use durahub_base::clock;
 use durahub_cluster::admin::AdminService;
 use durahub_cluster::backup::log_source::LogSource;
 
@@ -16,12 +17,11 @@ use super::continuous::chain::chain_origin;
 use super::location::Location;
 use super::manifest::{BackupName, short_origin};
 use super::record::Record;
-use crate::clock;
 
 /// The numbers of a cluster, as they appear in names.
-pub(super) struct Origin {
+pub(crate) struct Origin {
     /// The number for new names.
-    pub(super) number: u32,
+    pub(crate) number: u32,
     own: BTreeSet<u32>,
     /// The numbers of the clusters of which this one is a copy.
     originals: Vec<u32>,
@@ -29,7 +29,7 @@ pub(super) struct Origin {
 
 impl Origin {
     /// Reads the number of the cluster. Records one if the cluster is new, upgraded, or a copy with a new id.
-    pub(super) async fn establish(
+    pub(crate) async fn establish(
         source: &LogSource,
         cluster: &dyn AdminService,
     ) -> anyhow::Result<Origin> {
@@ -61,12 +61,12 @@ impl Origin {
         Ok(Origin { number, own, originals: record.originals })
     }
 
-    pub(super) fn owns(&self, number: u32) -> bool {
+    pub(crate) fn owns(&self, number: u32) -> bool {
         self.own.contains(&number)
     }
 
     /// Refuses the location of the original. A restore from it would otherwise give the state of the copy.
-    pub(super) async fn check_location(&self, location: &Location) -> anyhow::Result<()> {
+    pub(crate) async fn check_location(&self, location: &Location) -> anyhow::Result<()> {
         if self.originals.is_empty() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 const MAX_DOUBLINGS: usize = 16;
 
 /// The recent backups of this process.
-pub(super) struct Pace {
+pub(crate) struct Pace {
     interval: Duration,
     shortest_pause: Duration,
     /// When each of them began. The newest is last, and the others began less than an interval before it.
@@ -19,22 +19,22 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    pub(super) fn new(interval: Duration, shortest_pause: Duration) -> Pace {
+    pub(crate) fn new(interval: Duration, shortest_pause: Duration) -> Pace {
         Pace { interval, shortest_pause, beginnings: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, began: Instant) {
+    pub(crate) fn add(&mut self, began: Instant) {
         self.beginnings.retain(|earlier| began - *earlier < self.interval);
         self.beginnings.push(began);
     }
 
     /// The number of backups within one interval.
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.beginnings.len()
     }
 
     /// The next backup must not begin before this time has passed.
-    pub(super) fn remaining_pause(&self) -> Duration {
+    pub(crate) fn remaining_pause(&self) -> Duration {
         let Some(last) = self.beginnings.last() else { return Duration::ZERO };
         let pause = doubling_pause(self.shortest_pause, self.count() - 1).min(self.interval);
         pause.saturating_sub(last.elapsed())
@@ -42,7 +42,7 @@ impl Pace {
 }
 
 /// The pause after a number of backups that came before their time: 0, 1, 3, 7 and so on times `unit`.
-pub(super) fn doubling_pause(unit: Duration, early_backups: usize) -> Duration {
+pub(crate) fn doubling_pause(unit: Duration, early_backups: usize) -> Duration {
     unit * ((1 << early_backups.min(MAX_DOUBLINGS)) - 1)
 }
 

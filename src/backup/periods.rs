@@ -1,14 +1,13 @@
-//! Lets the deadlines and idle times of a restored cluster [begin afresh](crate::engine::state::RestoreMark).
+//! Lets the deadlines and idle times of a restored cluster [begin afresh](durahub_engine::state::RestoreMark).
 
 use durahub_cluster::backup::restore::Restore;
-
-use crate::engine::read;
-use crate::engine::state::{HubId, HubRecord};
-use crate::partition::state_machine::EngineView;
-use crate::policy::idle_entities::IdleRules;
+use durahub_engine::read;
+use durahub_engine::state::{HubId, HubRecord};
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::policy::idle_entities::IdleRules;
 
 /// Marks the task hubs with such rules in the loaded partitions. Blocks the calling thread.
-pub(super) fn mark_hubs(restore: &Restore, partitions: u32) -> std::io::Result<()> {
+pub(crate) fn mark_hubs(restore: &Restore, partitions: u32) -> std::io::Result<()> {
     let mut marked = Vec::<HubId>::new();
     restore.change_group(0, |rows| {
         let view = EngineView(rows);

@@ -9,7 +9,7 @@ const REPORTED_BYTES: u64 = 1 << 20;
 
 /// Counts the bytes of one step of a restore, and reports each tenth. Clones share the count.
 #[derive(Clone)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// For example "copied".
     step: &'static str,
     /// For example "backup".
@@ -20,7 +20,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn new(
+    pub(crate) fn new(
         step: &'static str,
         subject: &'static str,
         total: u64,
@@ -29,7 +29,7 @@ impl Progress {
         Progress { step, subject, total, done: Arc::default(), report }
     }
 
-    pub(super) fn add(&self, bytes: usize) {
+    pub(crate) fn add(&self, bytes: usize) {
         let before = self.done.fetch_add(bytes as u64, Ordering::Relaxed);
         let tenths = |done: u64| (done * 10 / self.total.max(1)).min(10);
         let now = tenths(before + bytes as u64);
@@ -39,7 +39,7 @@ impl Progress {
     }
 
     /// Counts the bytes that are read from `reader`.
-    pub(super) fn counting<R: Read>(&self, reader: R) -> impl Read + use<R> {
+    pub(crate) fn counting<R: Read>(&self, reader: R) -> impl Read + use<R> {
         CountingReader { reader, progress: self.clone() }
     }
 }

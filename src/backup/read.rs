@@ -26,14 +26,14 @@ const PIPE_BYTES: usize = 1 << 20;
 
 /// A complete backup with an intact manifest. Its snapshots are not verified yet.
 #[derive(Clone)]
-pub(crate) struct StoredBackup {
-    pub(crate) directory: Location,
-    pub(crate) manifest: Manifest,
+pub struct StoredBackup {
+    pub directory: Location,
+    pub manifest: Manifest,
     checksums: Checksums,
     /// Beginning of the SHA-256 of the file with the checksums.
-    pub(super) id: u128,
+    pub id: u128,
     /// Set if [`StoredBackup::find`] has chosen among the backups of several clusters.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 /// Returns the directories of all backups in a location, the oldest first. Includes incomplete backups.
@@ -44,18 +44,18 @@ pub(crate) async fn list(location: &Location) -> anyhow::Result<Vec<Location>> {
 }
 
 /// The backups of a location, or those of one chain. All lists have the oldest backup first.
-pub(crate) struct Inventory {
-    pub(super) location: Location,
+pub struct Inventory {
+    pub location: Location,
     /// The directories of the backups, also the incomplete ones.
-    pub(crate) directories: Vec<Location>,
-    pub(super) backups: Vec<StoredBackup>,
+    pub directories: Vec<Location>,
+    pub backups: Vec<StoredBackup>,
     /// The time in the name of each backup whose manifest cannot be read, and the reason.
-    pub(crate) unreadable: Vec<(i64, anyhow::Error)>,
-    pub(super) has_chain_without_base: bool,
+    pub unreadable: Vec<(i64, anyhow::Error)>,
+    pub has_chain_without_base: bool,
 }
 
 impl Inventory {
-    pub(crate) async fn read(from: &Location) -> anyhow::Result<Inventory> {
+    pub async fn read(from: &Location) -> anyhow::Result<Inventory> {
         let origin = chain_origin(from);
         let location = if origin.is_some() { from.parent() } else { from.clone() };
         let (mut chains, mut directories): (Vec<_>, Vec<_>) =
@@ -104,7 +104,7 @@ fn origin_in_name(directory: &Location) -> Option<u32> {
     BackupName::parse(directory.name()).map(|name| name.origin)
 }
 
-pub(super) fn no_backup(location: &Location) -> anyhow::Error {
+pub(crate) fn no_backup(location: &Location) -> anyhow::Error {
     match BackupName::parse(location.name()) {
         Some(_) => anyhow!(
             "the backup {location} is incomplete or does not exist: its file {CHECKSUMS} is missing; choose another \
@@ -118,7 +118,7 @@ impl StoredBackup {
     /// Opens the backup that `location` names. For a location or a chain, opens the newest complete one.
     ///
     /// A damaged backup is an error. An older backup would lose more work, so only the user may choose it.
-    pub(crate) async fn find(location: &Location) -> anyhow::Result<StoredBackup> {
+    pub async fn find(location: &Location) -> anyhow::Result<StoredBackup> {
         if chain_origin(location).is_some() {
             return Inventory::read(location)
                 .await?
@@ -139,16 +139,16 @@ impl StoredBackup {
     }
 
     /// Where the log after this backup is. A user who renames a backup keeps it, but not its log.
-    pub(super) fn link(&self) -> Option<&ChainLink> {
+    pub(crate) fn link(&self) -> Option<&ChainLink> {
         if self.is_scheduled() { self.manifest.log.as_ref() } else { None }
     }
 
-    pub(super) fn is_scheduled(&self) -> bool {
+    pub(crate) fn is_scheduled(&self) -> bool {
         BackupName::parse(self.directory.name())
             .is_some_and(|name| name.kind == BackupKind::Scheduled)
     }
 
-    pub(super) fn has_cluster_of(&self, other: &StoredBackup) -> bool {
+    pub(crate) fn has_cluster_of(&self, other: &StoredBackup) -> bool {
         origin_in_name(&self.directory) == origin_in_name(&other.directory)
     }
 
@@ -162,7 +162,7 @@ impl StoredBackup {
         self.link().is_some_and(|link| link.chain == chain.name())
     }
 
-    pub(super) fn warn_of_other_clusters(&self, backups: &[Location]) -> Option<String> {
+    pub(crate) fn warn_of_other_clusters(&self, backups: &[Location]) -> Option<String> {
         let of_chain =
             self.link().and_then(|it| chain_origin(&self.directory.parent().child(&it.chain)));
         let own = [origin_in_name(&self.directory), of_chain];
@@ -175,12 +175,12 @@ impl StoredBackup {
     }
 
     /// A time that is higher for a newer state, even after a clock was ahead.
-    pub(super) fn order(&self) -> i64 {
+    pub(crate) fn order(&self) -> i64 {
         time_in_name(&self.directory)
     }
 
     /// Reads the manifest of a backup. Returns `None` if the backup is incomplete.
-    pub(crate) async fn open(directory: &Location) -> anyhow::Result<Option<StoredBackup>> {
+    pub async fn open(directory: &Location) -> anyhow::Result<Option<StoredBackup>> {
         let Some(text) = directory.read(CHECKSUMS).await? else {
             // Otherwise a wrong answer of the store would make a restore take an older backup.
             let is_listed =
@@ -216,7 +216,7 @@ impl StoredBackup {
     }
 
     /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.
-    pub(crate) async fn verify(&self, key_file: Option<&Path>) -> anyhow::Result<()> {
+    pub async fn verify(&self, key_file: Option<&Path>) -> anyhow::Result<()> {
         let keys = key_file.map(|_| self.secret_keys(key_file)).transpose()?.flatten();
         for &group in &self.manifest.groups {
             let Some(keys) = keys.clone() else {
@@ -245,7 +245,7 @@ impl StoredBackup {
     }
 
     /// Reads the keys that decrypt the backup. Returns `None` if it is not encrypted.
-    pub(super) fn secret_keys(
+    pub(crate) fn secret_keys(
         &self,
         key_file: Option<&Path>,
     ) -> anyhow::Result<Option<SecretKeys>> {
@@ -264,7 +264,7 @@ impl StoredBackup {
     }
 
     /// Copies the snapshot of a group, and compares its checksum. `copied` receives the size of each piece.
-    pub(super) async fn copy_snapshot(
+    pub(crate) async fn copy_snapshot(
         &self,
         group: u32,
         mut to: impl AsyncWrite + Unpin,
@@ -295,7 +295,7 @@ impl StoredBackup {
 }
 
 /// Returns the snapshot that a file contains.
-pub(super) fn decode<'a>(
+pub(crate) fn decode<'a>(
     file: impl Read + Send + 'a,
     keys: Option<&SecretKeys>,
 ) -> io::Result<Box<dyn Read + Send + 'a>> {

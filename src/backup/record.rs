@@ -10,43 +10,43 @@ use super::manifest::LastFile;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     /// The last file that is surely stored. Its number is 0 before the first chain.
-    pub(super) stored: FileSummary,
+    pub(crate) stored: FileSummary,
     /// The file that may be on its way.
-    pub(super) next: Option<FileSummary>,
+    pub(crate) next: Option<FileSummary>,
     /// See `Coverage::newest_restore_point`. A new leader reports it until it reaches the location.
     #[serde(rename = "newest_moment")]
-    pub(super) newest_restore_point: Option<i64>,
+    pub(crate) newest_restore_point: Option<i64>,
 
     /// The random number of the cluster. The package `cluster` reads this field too.
-    pub(super) origin: Option<u64>,
+    pub(crate) origin: Option<u64>,
     /// The id of the cluster that has chosen the number. A copy has another id.
-    pub(super) cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// The numbers of the clusters of which this one is a copy, as they appear in names.
-    pub(super) originals: Vec<u32>,
+    pub(crate) originals: Vec<u32>,
 
     /// The location of the chain.
-    pub(super) location: Option<String>,
+    pub(crate) location: Option<String>,
     /// Since when the chain is missing there, in milliseconds since the Unix epoch.
-    pub(super) missing_since: Option<i64>,
+    pub(crate) missing_since: Option<i64>,
     /// The ends of the chains before this one, the oldest first.
-    pub(super) earlier_chains: Vec<LastFile>,
+    pub(crate) earlier_chains: Vec<LastFile>,
     /// The cluster was still idle at this time, after the last restore point of its streak. In milliseconds, like the next field.
-    pub(super) idle_until: Option<i64>,
+    pub(crate) idle_until: Option<i64>,
     /// The latest time of the streak before this one.
     #[serde(rename = "time_before_run")]
-    pub(super) time_before_streak: Option<i64>,
+    pub(crate) time_before_streak: Option<i64>,
     /// The fingerprint of the keys for which the files after `keys_after_file` are encrypted.
-    pub(super) keys: Option<String>,
-    pub(super) keys_after_file: u64,
+    pub(crate) keys: Option<String>,
+    pub(crate) keys_after_file: u64,
 
     #[serde(skip)]
     revision: u64,
 }
 
 impl Record {
-    pub(super) async fn read(source: &LogSource) -> anyhow::Result<Record> {
+    pub(crate) async fn read(source: &LogSource) -> anyhow::Result<Record> {
         let ArchiveRecord { revision, state, .. } = source.record().await?;
         if revision == 0 {
             return Ok(Record::default());
@@ -55,7 +55,7 @@ impl Record {
     }
 
     /// Fails if another node has written the record meanwhile. After an error, the record must be read again.
-    pub(super) async fn write(&mut self, source: &LogSource) -> anyhow::Result<()> {
+    pub(crate) async fn write(&mut self, source: &LogSource) -> anyhow::Result<()> {
         self.revision += 1;
         let record = ArchiveRecord {
             revision: self.revision,
@@ -66,7 +66,7 @@ impl Record {
     }
 
     /// Forgets everything, as a copy of a cluster must.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Record { revision: self.revision, ..Record::default() };
     }
 }

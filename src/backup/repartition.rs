@@ -7,20 +7,16 @@ use durahub_cluster::backup::SnapshotBody;
 use durahub_cluster::backup::rearrange::{MergedRows, NewGroups};
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
 use durahub_cluster::placement::partition_of;
+use durahub_engine::Stamp;
+use durahub_engine::command::COMMAND_SET;
+use durahub_engine::repartition::{Layout, RULES_VERSION, Repartition, Row};
+use durahub_runtime::partition::state_machine::EngineView;
 use ring::digest::{self, SHA256};
 
 use super::manifest::id_of;
-use crate::engine::Stamp;
-use crate::engine::command::COMMAND_SET;
-use crate::engine::repartition::{Layout, RULES_VERSION, Repartition, Row};
-use crate::partition::state_machine::EngineView;
 
 /// Returns the layout of a restore. Without `new_partitions`, the number stays. Without `only_hubs`, all task hubs stay.
-pub(crate) fn layout(
-    old_partitions: u32,
-    new_partitions: Option<u32>,
-    only_hubs: &[String],
-) -> Layout {
+pub fn layout(old_partitions: u32, new_partitions: Option<u32>, only_hubs: &[String]) -> Layout {
     Layout {
         old_partitions,
         new_partitions: new_partitions.unwrap_or(old_partitions),
@@ -31,7 +27,7 @@ pub(crate) fn layout(
 
 /// Returns the point at which the new cluster begins. Its id depends on everything that changes the rows, so nodes with
 /// other options or other rules refuse each other.
-pub(crate) fn new_point(point: RestorePoint, layout: &Layout) -> RestorePoint {
+pub fn new_point(point: RestorePoint, layout: &Layout) -> RestorePoint {
     let (partitions, hubs) = (layout.new_partitions, Vec::from_iter(layout.only_hubs.clone()));
     let text = format!(
         "{} {RULES_VERSION} {COMMAND_SET} {partitions} {}",
@@ -42,7 +38,7 @@ pub(crate) fn new_point(point: RestorePoint, layout: &Layout) -> RestorePoint {
 }
 
 /// Fills all groups of a restore. Each snapshot comes with the number of its old group. Blocks the calling thread.
-pub(crate) fn load(
+pub fn load(
     restore: &Restore,
     layout: Layout,
     snapshots: Vec<(u32, SnapshotBody)>,

@@ -16,7 +16,7 @@ use super::progress::Progress;
 impl LogToApply {
     /// Returns the point at which the new cluster begins. Its id depends on the restore point, so nodes with different restore points
     /// refuse each other.
-    pub(super) fn restore_point(&self, partitions: u32) -> RestorePoint {
+    pub(crate) fn restore_point(&self, partitions: u32) -> RestorePoint {
         let restore_point = &self.restore_point;
         let text = format!("{} {} {}", self.base.chain, restore_point.file, restore_point.millis);
         RestorePoint {
@@ -28,7 +28,7 @@ impl LogToApply {
     }
 
     /// Leads a replay from the base to the restore point.
-    pub(super) async fn apply(
+    pub(crate) async fn apply(
         &self,
         mut replay: Replay,
         keys: Option<SecretKeys>,

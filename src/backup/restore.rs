@@ -9,6 +9,9 @@ use durahub_cluster::backup::SnapshotBody;
 use durahub_cluster::backup::replay::Replay;
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
 use durahub_cluster::{NodeConfig, NodeIdentity};
+use durahub_engine::command::COMMAND_SET;
+use durahub_engine::repartition::Layout;
+use durahub_runtime::partition::state_machine::EngineStateMachine;
 use ring::digest::{SHA256, digest};
 use tokio::task::spawn_blocking;
 
@@ -18,23 +21,20 @@ use super::manifest::{Manifest, id_of};
 use super::progress::Progress;
 use super::read::{StoredBackup, decode};
 use super::{freeze, periods, repartition};
-use crate::engine::command::COMMAND_SET;
-use crate::engine::repartition::Layout;
-use crate::partition::state_machine::EngineStateMachine;
 
 /// The choices of a restore.
 #[derive(Clone, Debug)]
-pub(crate) struct RestoreOptions {
+pub struct RestoreOptions {
     /// Number of partitions, if it does not come from the backup.
-    pub(crate) repartition: Option<u32>,
+    pub repartition: Option<u32>,
     /// Empty means all task hubs.
-    pub(crate) only_hubs: Vec<String>,
+    pub only_hubs: Vec<String>,
     /// Whether all task hubs begin frozen.
-    pub(crate) is_frozen: bool,
+    pub is_frozen: bool,
     /// The file with the secret key of an encrypted backup.
-    pub(crate) key_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
     /// Receives lines about the progress.
-    pub(crate) report: fn(&str),
+    pub report: fn(&str),
 }
 
 impl Default for RestoreOptions {
@@ -156,7 +156,7 @@ impl Loader<'_> {
 
 impl Choice {
     /// Creates the data directory of one node of a new cluster. After an error, the directory contains no data.
-    pub(crate) async fn restore(
+    pub async fn restore(
         &self,
         data_dir: &Path,
         config: NodeConfig,

@@ -8,19 +8,19 @@
 
 use std::collections::BTreeSet;
 
+use durahub_base::telemetry::metrics::BACKUP_DELETE_FAILURES;
 use metrics::counter;
 
 use super::continuous::chain::{Chain, chain_origin};
 use super::location::Location;
 use super::manifest::{BackupKind, BackupName, BaseMark, CHECKSUMS, MANIFEST, Manifest};
 use super::origin::Origin;
-use crate::telemetry::metrics::BACKUP_DELETE_FAILURES;
 
 /// A complete scheduled backup.
-pub(super) struct KeptBackup {
-    pub(super) directory: Location,
+pub(crate) struct KeptBackup {
+    pub(crate) directory: Location,
     /// The time in its name.
-    pub(super) millis: i64,
+    pub(crate) millis: i64,
     needs: Needs,
 }
 
@@ -54,20 +54,20 @@ impl Content {
 
 impl KeptBackup {
     /// Set if the backup is known to be a base.
-    pub(super) fn mark(&self) -> Option<&BaseMark> {
+    pub(crate) fn mark(&self) -> Option<&BaseMark> {
         match &self.needs {
             Needs::Files(mark) => Some(mark),
             Needs::Nothing | Needs::Unknown => None,
         }
     }
 
-    pub(super) fn is_extra(&self) -> bool {
+    pub(crate) fn is_extra(&self) -> bool {
         self.mark().is_some_and(|mark| mark.is_extra)
     }
 }
 
 /// The retention of one leader.
-pub(super) struct Retention<'a> {
+pub(crate) struct Retention<'a> {
     location: &'a Location,
     origin: &'a Origin,
     keep: usize,
@@ -76,13 +76,13 @@ pub(super) struct Retention<'a> {
 }
 
 impl<'a> Retention<'a> {
-    pub(super) fn new(location: &'a Location, origin: &'a Origin, keep: usize) -> Retention<'a> {
+    pub(crate) fn new(location: &'a Location, origin: &'a Origin, keep: usize) -> Retention<'a> {
         Retention { location, origin, keep, deleted: BTreeSet::new() }
     }
 
     /// Keeps the newest `keep` regular backups, and the extra ones among them. Returns them, the newest first. A chain without
     /// such a backup is deleted, unless `may_be_current` accepts its name.
-    pub(super) async fn apply(
+    pub(crate) async fn apply(
         &mut self,
         may_be_current: impl Fn(&str) -> bool,
     ) -> anyhow::Result<Vec<KeptBackup>> {
@@ -186,7 +186,7 @@ async fn needs_by_manifest(directory: &Location) -> Needs {
 }
 
 /// Warns and returns `None` if the manifest cannot be read.
-pub(super) async fn read_manifest(directory: &Location) -> Option<Manifest> {
+pub(crate) async fn read_manifest(directory: &Location) -> Option<Manifest> {
     let read = async {
         let text = directory.read(MANIFEST).await?;
         let text = text.ok_or_else(|| anyhow::anyhow!("the store does not return {MANIFEST}"))?;

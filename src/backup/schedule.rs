@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::metrics::{BACKUP_FAILURES, BACKUP_GAPS, BACKUP_TIMESTAMP};
 use durahub_cluster::admin::AdminService;
 use metrics::{counter, gauge};
 use tokio::sync::watch;
@@ -20,32 +22,30 @@ use super::origin::Origin;
 use super::pace::{Pace, doubling_pause};
 use super::retention::{KeptBackup, Retention, read_manifest};
 use super::write::{WriteOptions, write_with_retries};
-use crate::clock::Clock;
-use crate::telemetry::metrics::{BACKUP_FAILURES, BACKUP_GAPS, BACKUP_TIMESTAMP};
 
 /// After this many intervals of the archiver, the node checks again that the newest restore points have all their files.
 const BASE_CHECK_INTERVALS: u32 = 10;
 /// Listing a long chain is costly, so the pause is also this many times as long as the check.
 const BASE_CHECK_IDLE_FACTOR: u32 = 100;
 /// Longest pause after a failed backup.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(60);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(60);
 /// A waiting schedule reads the clock this often.
 const CLOCK_PAUSE_MILLIS: i64 = 1000;
 
 /// The scheduled backups of a cluster.
-pub(crate) struct BackupSchedule {
-    pub(crate) location: Location,
-    pub(crate) interval: Duration,
+pub struct BackupSchedule {
+    pub location: Location,
+    pub interval: Duration,
     /// Number of complete backups that retention keeps.
-    pub(crate) keep: usize,
-    pub(crate) cluster: Arc<dyn AdminService>,
-    pub(crate) clock: Clock,
+    pub keep: usize,
+    pub cluster: Arc<dyn AdminService>,
+    pub clock: Clock,
     /// `None` if continuous backups are off.
-    pub(crate) archiver: Option<Archiver>,
+    pub archiver: Option<Archiver>,
 }
 
 impl BackupSchedule {
-    pub(super) fn pace(&self) -> Pace {
+    pub(crate) fn pace(&self) -> Pace {
         Pace::new(self.interval, self.shortest_pause())
     }
 
@@ -56,7 +56,7 @@ impl BackupSchedule {
     }
 
     /// Runs until the future is dropped.
-    pub(super) async fn run(&self, origin: &Origin, pace: &mut Pace) {
+    pub(crate) async fn run(&self, origin: &Origin, pace: &mut Pace) {
         let coverage = watch::Sender::new(Coverage::new(self.archiver.is_some()));
         let archive = async {
             if let Some(archiver) = &self.archiver {

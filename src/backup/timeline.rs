@@ -7,17 +7,17 @@
 use super::manifest::CLOCK_TOLERANCE_MILLIS;
 
 /// States whose times are in order: a period of a chain, or one backup without a chain.
-pub(super) struct Stretch<T> {
+pub(crate) struct Stretch<T> {
     /// A time that a clock has shown before the stretch, if one is known.
-    pub(super) time_before: Option<i64>,
-    pub(super) first_millis: i64,
-    pub(super) last_millis: i64,
+    pub(crate) time_before: Option<i64>,
+    pub(crate) first_millis: i64,
+    pub(crate) last_millis: i64,
     /// Its last state at or before the wanted time, and the time of this state.
-    pub(super) state: Option<(T, i64)>,
+    pub(crate) state: Option<(T, i64)>,
 }
 
 /// Returns the states that fit, from stretches in the order of the log. Without a wrong clock, there is at most one.
-pub(super) fn fitting<T>(stretches: Vec<Stretch<T>>) -> Vec<T> {
+pub(crate) fn fitting<T>(stretches: Vec<Stretch<T>>) -> Vec<T> {
     let mut states = Vec::new();
     // The latest time since the beginning of the last stretch with a state.
     let mut latest = i64::MIN;

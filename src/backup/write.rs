@@ -34,17 +34,17 @@ const BEGIN_TIME: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The choices for one backup.
-pub(crate) struct WriteOptions {
-    pub(crate) kind: BackupKind,
+pub struct WriteOptions {
+    pub kind: BackupKind,
     /// Without keys, the backup is encrypted for those of the node that sends it.
-    pub(crate) keys: Option<PublicKeys>,
+    pub keys: Option<PublicKeys>,
     /// Makes the backup a base of a chain. The backup adds its own time and indexes.
-    pub(crate) link: Option<ChainLink>,
+    pub link: Option<ChainLink>,
 }
 
 /// Like [`write()`], but begins a new backup if a node is lost meanwhile. The snapshots of a backup show one moment, so
 /// another replica cannot continue the old one. `warn` receives each error that causes a new attempt.
-pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, AdminError>>>(
+pub async fn write_with_retries<F: Future<Output = Result<BackupStream, AdminError>>>(
     location: &Location,
     options: &WriteOptions,
     begin: impl Fn() -> F,
@@ -71,7 +71,7 @@ pub(crate) async fn write_with_retries<F: Future<Output = Result<BackupStream, A
 }
 
 /// Stores a backup in a new directory of `location`. Returns this directory and the manifest.
-pub(crate) async fn write(
+pub async fn write(
     location: &Location,
     mut stream: BackupStream,
     options: &WriteOptions,
@@ -158,7 +158,7 @@ async fn next_piece(
     tokio::task::spawn_blocking(encode).await?
 }
 
-pub(super) fn compress(data: &[u8]) -> std::io::Result<Vec<u8>> {
+pub(crate) fn compress(data: &[u8]) -> std::io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(data)?;
     encoder.finish()

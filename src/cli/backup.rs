@@ -1,9 +1,11 @@
-//! `durahub backup`, `durahub restore` and `durahub cluster recover`.
+//! `durahub backup` and `durahub cluster recover`.
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use durahub_backup::{BackupKind, Location, PublicKeys, StoredBackup, WriteOptions, format_time};
+use durahub_base::input::shell::quote;
 use durahub_cluster::admin::AdminClient;
 use durahub_cluster::admin::messages::BackupHeader;
 
@@ -12,17 +14,9 @@ use super::connect::{Output, ServerArgs, invalid_argument};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::output::{self, print};
 use super::stored_backups::{as_json, describe, list, verify};
-use super::values::parse_nanos;
-use crate::backup::{
-    self, BackupKind, Location, PublicKeys, StoredBackup, WriteOptions, format_millis, format_time,
-};
-use crate::clock;
-use crate::config::{Config, UnlistedFlags};
-use crate::input::shell::quote;
-use crate::node::restore::{find_backup, restore as restore_node};
 
 /// Explains locations in the help of the commands.
-const LOCATIONS: &str = "A location is a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. S3 needs the \
+pub const LOCATIONS: &str = "A location is a directory, s3://BUCKET/PREFIX, az://CONTAINER/PREFIX or gs://BUCKET/PREFIX. S3 needs the \
     variable AWS_REGION, and Azure needs AZURE_STORAGE_ACCOUNT_NAME. Unless the machine has a role or an identity, also set \
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, AZURE_STORAGE_ACCOUNT_KEY, or GOOGLE_APPLICATION_CREDENTIALS. Other stores with \
     the interface of S3 also need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true without TLS.";
@@ -30,7 +24,7 @@ const LOCATIONS: &str = "A location is a directory, s3://BUCKET/PREFIX, az://CON
 /// Arguments of `durahub backup`.
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true, after_help = format!("{LOCATIONS}\n\n{EXIT_CODES}"))]
-pub(super) struct BackupArgs {
+pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
     /// Location for the backup. The command creates a new directory in it.
@@ -83,38 +77,10 @@ enum BackupCommand {
     },
 }
 
-/// Arguments of `durahub restore`.
-#[derive(Debug, Args)]
-#[command(after_help = LOCATIONS)]
-pub(super) struct RestoreArgs {
-    /// A location, or one backup or chain in it. Without --at, a single node restores the newest state of a location or
-    /// chain, and a backup stands for exactly its own state.
-    #[arg(long, value_name = "LOCATION")]
-    from: String,
-    /// Restore the last state at or before this time, such as '2030-01-31 08:00' (UTC), 2030-01-31T09:00+01:00 or '10m ago'.
-    #[arg(long, value_name = "TIME", value_parser = parse_nanos, allow_hyphen_values = true)]
-    at: Option<i64>,
-    /// Create a cluster with this number of partitions, from 1 to 128. Without it, the number comes from the backup.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=128))]
-    repartition: Option<u32>,
-    /// Restore only this task hub. Repeat the flag for more task hubs.
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    only_task_hub: Vec<String>,
-    /// Freeze all task hubs, so that you can read their instances before a retention or a deadline acts. durahub hub unfreeze
-    /// lets a task hub continue.
-    #[arg(long)]
-    frozen: bool,
-    /// File with the secret key of an encrypted backup, as age-keygen writes it.
-    #[arg(long, value_name = "FILE")]
-    secret_key_file: Option<PathBuf>,
-    #[command(flatten)]
-    pub(super) flags: UnlistedFlags,
-}
-
 /// Arguments of `durahub cluster recover`.
 #[derive(Debug, Args)]
 #[command(after_help = LOCATIONS)]
-pub(super) struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     /// Location for the backup. The command creates a new directory in it.
     #[arg(long, value_name = "LOCATION")]
     to: String,
@@ -126,15 +92,15 @@ pub(super) struct RecoverArgs {
 }
 
 /// Runs `durahub backup` and prints its output.
-pub(super) async fn run(args: BackupArgs) -> anyhow::Result<()> {
+pub async fn run(args: BackupArgs) -> anyhow::Result<()> {
     let format = args.server.output;
     match args.command {
-        Some(BackupCommand::List { from }) => list(&parse(&from)?, format).await,
+        Some(BackupCommand::List { from }) => list(&parse_location(&from)?, format).await,
         Some(BackupCommand::Verify { from, secret_key_file }) => {
-            verify(&parse(&from)?, secret_key_file.as_deref(), format).await
+            verify(&parse_location(&from)?, secret_key_file.as_deref(), format).await
         }
         None => {
-            let location = parse(&args.to.unwrap_or_default())?;
+            let location = parse_location(&args.to.unwrap_or_default())?;
             let keys = args.encryption.keys()?;
             let client = args.server.connect_as_operator().await?;
             let backup = store(client, &location, keys).await.map_err(with_exit_code)?;
@@ -158,74 +124,14 @@ async fn store(
     };
     let warn = |error: &anyhow::Error| output::note(&format!("{error:#}; the backup starts again"));
     let options = WriteOptions { kind: BackupKind::Manual, keys, link: None };
-    let (directory, _) = backup::write_with_retries(location, &options, begin, warn).await?;
+    let (directory, _) =
+        durahub_backup::write_with_retries(location, &options, begin, warn).await?;
     StoredBackup::find(&directory).await
 }
 
-/// Runs `durahub restore` and prints its output. `config` contains the settings of the node.
-pub(super) async fn restore(args: &RestoreArgs, mut config: Config) -> anyhow::Result<()> {
-    if config.ephemeral || !config.join.is_empty() {
-        let text = "a restore needs a node with a data directory that begins a new cluster: remove the settings \
-            ephemeral and join. A node that joins gets its data from the cluster";
-        return Err(Failure::new(Reason::Usage, text).into());
-    }
-    let settings = &mut config.backup;
-    settings.restore_repartition = args.repartition.unwrap_or(settings.restore_repartition);
-    settings.restore_frozen |= args.frozen;
-    settings.secret_key_file =
-        args.secret_key_file.clone().or_else(|| settings.secret_key_file.take());
-    if !args.only_task_hub.is_empty() {
-        settings.restore_only_task_hubs =
-            args.only_task_hub.iter().map(|it| it.trim().to_owned()).collect();
-    }
-    let at = args.at;
-    // The setting may be left over from an earlier restore.
-    if at.is_none() && config.backup.restore_at.is_some() {
-        let text = "backup.restore_at applies only to backup.restore_from; name the time with --at, or remove the setting";
-        return Err(Failure::new(Reason::Usage, text).into());
-    }
-    if let Some(at) = at.filter(|at| *at > clock::now()) {
-        output::note(&format!(
-            "--at {} is in the future; a time without a zone is in UTC",
-            format_time(at)
-        ));
-    }
-    let choice = find_backup(&config, &parse(&args.from)?, at).await?;
-    choice.warnings.iter().for_each(|warning| output::note(warning));
-    let identity = restore_node(&config, &choice, output::progress).await?;
-    let mut text = format!(
-        "{} is restored into {}, as node {} of the new cluster {}\n",
-        describe(&choice.backup),
-        config.data_dir.display(),
-        identity.node,
-        identity.cluster
-    );
-    let time = format_millis(choice.millis());
-    if choice.has_log() {
-        text += &format!("With the changes after this backup, the restore has reached {time}.\n");
-    } else {
-        text += &format!("The restore has reached {time}.\n");
-    }
-    if config.backup.restore_frozen {
-        text += "All task hubs are frozen until `durahub hub unfreeze`.\n";
-    }
-    if config.initial_cluster.len() > 1 && at.is_some() {
-        text += &format!(
-            "Restore with --at {time} and the same options on the other nodes of --initial-cluster.\n"
-        );
-    } else if config.initial_cluster.len() > 1 {
-        text += "Restore the same backup with the same options on the other nodes of --initial-cluster.\n";
-    }
-    text += "Start the node with `durahub serve` and the same settings";
-    if identity.partitions != config.partitions {
-        text += &format!(", and with --partitions {}", identity.partitions);
-    }
-    print(&(text + ".\n"))
-}
-
 /// Runs `durahub cluster recover` and prints its output.
-pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> anyhow::Result<()> {
-    let (location, keys) = (parse(&args.to)?, args.encryption.keys()?);
+pub(crate) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> anyhow::Result<()> {
+    let (location, keys) = (parse_location(&args.to)?, args.encryption.keys()?);
     let stream = client.backup(true).await?;
     print(&describe_loss(&stream.header))?;
     if !args.yes && !is_confirmed().await? {
@@ -233,7 +139,7 @@ pub(super) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> any
         return Err(Failure::new(Reason::Usage, text).into());
     }
     let options = WriteOptions { kind: BackupKind::Recovered, keys, link: None };
-    let (directory, manifest) = backup::write(&location, stream, &options).await?;
+    let (directory, manifest) = durahub_backup::write(&location, stream, &options).await?;
     let key_file = if manifest.is_encrypted() { " --secret-key-file FILE" } else { "" };
     print(&format!(
         "The remaining data is stored. Stop all nodes of the old cluster, and create the new cluster with:\n  \
@@ -274,6 +180,6 @@ fn describe_loss(header: &BackupHeader) -> String {
            instead: that loses nothing.\n\n"
 }
 
-fn parse(location: &str) -> Result<Location, Failure> {
+pub fn parse_location(location: &str) -> Result<Location, Failure> {
     Location::parse(location).map_err(invalid_argument)
 }

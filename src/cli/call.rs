@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use durahub_api::changes::CallRequest;
+use durahub_api::model::{CallStatus, EntityCall};
+use durahub_base::clock;
+use durahub_base::input::duration;
+use durahub_base::input::shell::quote;
 use tokio::time::Instant;
 
 use super::connect::{Output, ServerArgs};
@@ -11,17 +16,12 @@ use super::instance::Input;
 use super::reconnect::{RETRY_INTERVAL, Reconnect};
 use super::rest::RestCall;
 use super::{json, output};
-use crate::api::changes::CallRequest;
-use crate::api::model::{CallStatus, EntityCall};
-use crate::clock;
-use crate::input::duration;
-use crate::input::shell::quote;
 
 /// Time that the server has for its answer after the end of `--timeout`.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
-pub(super) struct CallArgs {
+pub struct CallArgs {
     /// Id of the entity, as @name@key.
     id: String,
     /// Name of the operation.
@@ -36,7 +36,7 @@ pub(super) struct CallArgs {
     timeout: Option<Duration>,
 }
 
-pub(super) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(server: &ServerArgs, hub: &str, args: CallArgs) -> anyhow::Result<()> {
     // With a key, the command can repeat the call after the loss of a node.
     let random = || format!("{:016x}{:016x}", clock::entropy(), clock::entropy());
     let key = args.idempotency_key.unwrap_or_else(random);

@@ -4,16 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
+use durahub_base::input::file;
+use durahub_base::tls::{ClientFiles, ClientTls, Dialer, HTTP1, HTTP2};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Uri;
-
-use crate::input::file;
-use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP1, HTTP2};
 
 /// Arguments for TLS and authentication.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Server")]
-pub(super) struct ClientArgs {
+pub struct ClientArgs {
     /// Token for authentication. If other users of this machine must not see the token, use --token-file or the
     /// variable DURAHUB_TOKEN.
     #[arg(long, global = true, env = "DURAHUB_TOKEN", hide_env_values = true)]
@@ -35,16 +34,16 @@ pub(super) struct ClientArgs {
 
 impl ClientArgs {
     /// Creates a [`Dialer`] for gRPC connections.
-    pub(super) fn grpc_dialer(&self, url: &Uri) -> anyhow::Result<Dialer> {
+    pub fn grpc_dialer(&self, url: &Uri) -> anyhow::Result<Dialer> {
         self.tls(url, HTTP2).map(Dialer)
     }
 
-    pub(super) fn has_credential(&self) -> bool {
+    pub(crate) fn has_credential(&self) -> bool {
         self.token.is_some() || self.token_file.is_some() || self.cert_file.is_some()
     }
 
     /// Creates a client for the HTTP port.
-    pub(super) fn http_client(&self, url: &Uri) -> anyhow::Result<reqwest::Client> {
+    pub(crate) fn http_client(&self, url: &Uri) -> anyhow::Result<reqwest::Client> {
         Ok(self.tls(url, HTTP1)?.http_client_builder().no_proxy().build()?)
     }
 
@@ -59,7 +58,7 @@ impl ClientArgs {
     }
 
     /// Returns the value of the `authorization` header, or `None` without a token.
-    pub(super) fn authorization(&self) -> anyhow::Result<Option<MetadataValue<Ascii>>> {
+    pub(crate) fn authorization(&self) -> anyhow::Result<Option<MetadataValue<Ascii>>> {
         let token = match (&self.token, &self.token_file) {
             (Some(token), _) => token.clone(),
             (None, Some(path)) => file::read(path)

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use durahub_base::clock;
 use durahub_cluster::admin::AdminError;
 use durahub_cluster::admin::messages::{NodeState, NodeStatus, StatusResponse};
 use durahub_cluster::node::data_dir::set_cluster_id;
@@ -15,12 +16,11 @@ use super::connect::{self, Output, ServerAddress};
 use super::failure::{EXIT_CODES, Failure, Reason};
 use super::scale_in::{self, ScaleInArgs};
 use super::{compact, output};
-use crate::clock;
 
 /// Arguments of `durahub cluster`.
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
-pub(super) struct ClusterArgs {
+pub struct ClusterArgs {
     #[command(subcommand)]
     command: LocalOrRemote,
     /// URL of the gRPC port of any node, or the connection string that the server prints. The peer port works as well.
@@ -130,7 +130,7 @@ enum ClusterCommand {
 /// # Errors
 ///
 /// If the node does not respond or the cluster refuses the request.
-pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
+pub async fn run(args: ClusterArgs) -> anyhow::Result<()> {
     let command = match args.command {
         LocalOrRemote::Remote(command) => command,
         LocalOrRemote::CheckScaleIn(check) => {
@@ -143,7 +143,7 @@ pub(super) async fn run(args: ClusterArgs) -> anyhow::Result<()> {
 }
 
 /// Adds the matching exit code to an `AdminError`. Other errors are returned unchanged.
-pub(super) fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+pub(crate) fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
     let reason = match error.downcast_ref::<AdminError>() {
         Some(AdminError::Refused(_)) => Reason::Refused,
         Some(AdminError::Unavailable(_)) => Reason::Unreachable,
@@ -323,7 +323,7 @@ fn table(status: &StatusResponse) -> String {
         Some(None) => "continuous backup: there is no restore point yet\n".to_owned(),
         Some(Some(age)) => format!(
             "continuous backup: the newest restore point is {} old\n",
-            crate::input::duration::format(std::time::Duration::from_secs(age))
+            durahub_base::input::duration::format(std::time::Duration::from_secs(age))
         ),
     };
     let awaited = status.nodes.iter().filter(|node| !node.wait_reason.is_empty());

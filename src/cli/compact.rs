@@ -11,7 +11,7 @@ use super::output;
 const CHECK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Compacts one node, or all nodes. A node that fails does not keep the others from their compaction.
-pub(super) async fn run(client: &mut AdminClient, node: Option<u64>) -> anyhow::Result<()> {
+pub(crate) async fn run(client: &mut AdminClient, node: Option<u64>) -> anyhow::Result<()> {
     let has_data =
         |it: &NodeStatus| !matches!(it.state(), NodeState::Expected | NodeState::Removed);
     let members = client.status().await?.nodes.into_iter().filter(has_data).map(|it| it.node);

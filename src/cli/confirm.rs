@@ -3,18 +3,18 @@
 use std::io::IsTerminal as _;
 
 use anyhow::Context as _;
+use durahub_api::model::Count;
+use durahub_base::telemetry::logs;
 
 use super::failure::{Failure, Reason};
-use crate::api::model::Count;
-use crate::telemetry::logs;
 
 /// Whether a person can answer a question.
-pub(super) fn has_terminal() -> bool {
+pub(crate) fn has_terminal() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Fails unless the answer is yes. Without a terminal, the answer is no. `change` is a noun, such as `reset`.
-pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
+pub(crate) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
     let mut answer = String::new();
     if std::io::stdin().is_terminal() {
         logs::print_error(&format!("{question} [y/N] "));
@@ -31,7 +31,7 @@ pub(super) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
 }
 
 /// Asks before instances are deleted, unless the server has counted none. A failed count must not prevent a purge.
-pub(super) fn ask_to_delete(
+pub(crate) fn ask_to_delete(
     count: Result<Count, Failure>,
     task_hub: &str,
     change: &str,

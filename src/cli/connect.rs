@@ -4,6 +4,9 @@ use std::error::Error as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use durahub_base::input::choice;
+use durahub_base::input::endpoint::means_task_hub;
+use durahub_base::telemetry::logs;
 use durahub_cluster::admin::AdminClient;
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
 use durahub_proto::{ErrorReason, RECEIVE_BYTES_HEADER};
@@ -18,20 +21,17 @@ use tonic_health::pb::health_client::HealthClient;
 use super::failure::{EXIT_CODES, Failure, Reason, add_causes};
 use super::rest::Rest;
 use super::{health, hub, output};
-use crate::cli::client_args::ClientArgs;
-use crate::input::choice;
-use crate::input::endpoint::means_task_hub;
-use crate::telemetry::logs;
+use crate::client_args::ClientArgs;
 
-pub(super) use crate::input::endpoint::ServerAddress;
+pub use durahub_base::input::endpoint::ServerAddress;
 
 /// A connection to a server. It adds headers to each call: the credentials, and the name of the task hub if the command
 /// works with one task hub.
-pub(super) type Connection = InterceptedService<Channel, Headers>;
+pub type Connection = InterceptedService<Channel, Headers>;
 /// A client of the Durable Task service.
-pub(super) type Rpc = TaskHubSidecarServiceClient<Connection>;
+pub type Rpc = TaskHubSidecarServiceClient<Connection>;
 
-pub(super) const HUB_VARIABLE: &str = "DURAHUB_TASK_HUB";
+pub(crate) const HUB_VARIABLE: &str = "DURAHUB_TASK_HUB";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two HTTP/2 pings. They detect a lost server even while a call waits for hours.
@@ -44,12 +44,12 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// Maximum size of a message in bytes. Servers must not send messages above 4 MiB (R1.23), but the command line also
 /// accepts larger ones.
-pub(super) const MAX_MESSAGE: usize = 64 << 20;
+pub(crate) const MAX_MESSAGE: usize = 64 << 20;
 
 /// Arguments for the connection to a server and for the output.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server")]
-pub(super) struct ServerArgs {
+pub struct ServerArgs {
     /// URL of the gRPC port of any node, or the connection string that the server prints.
     #[arg(
         long,
@@ -62,42 +62,42 @@ pub(super) struct ServerArgs {
     /// Output format.
     #[arg(id = "format", long = "output", value_name = "OUTPUT", global = true)]
     #[arg(value_enum, default_value_t = Output::Table)]
-    pub(super) output: Output,
+    pub(crate) output: Output,
     /// Exit with 0 if the wanted state exists already.
     #[arg(long, global = true, env = "DURAHUB_IDEMPOTENT", value_parser = choice::switch)]
-    pub(super) idempotent: bool,
+    pub(crate) idempotent: bool,
     #[command(flatten)]
     dial: ClientArgs,
 }
 
 /// Arguments of a command that works in one task hub.
 #[derive(Args, Clone, Debug)]
-pub(super) struct InHub<C: clap::Subcommand> {
+pub struct InHub<C: clap::Subcommand> {
     #[command(subcommand)]
-    pub(super) command: C,
+    pub(crate) command: C,
     #[command(flatten)]
-    pub(super) server: ServerArgs,
+    pub(crate) server: ServerArgs,
     #[command(flatten)]
-    pub(super) hub: HubArg,
+    pub(crate) hub: HubArg,
 }
 
 /// Argument for the task hub of a command.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Server", after_help = EXIT_CODES)]
-pub(super) struct HubArg {
+pub(crate) struct HubArg {
     /// Task hub. Default: that of the connection string, or default.
     #[arg(long, global = true, value_name = "NAME", env = HUB_VARIABLE)]
     task_hub: Option<String>,
 }
 
 /// A command that works in one task hub.
-pub(super) trait ChangesData {
+pub trait ChangesData {
     fn changes_data(&self) -> bool;
 }
 
 impl<C: clap::Subcommand + ChangesData> InHub<C> {
     /// Runs the command with the name of its task hub.
-    pub(super) async fn run(
+    pub async fn run(
         self,
         run: impl AsyncFnOnce(C, &ServerArgs, &str) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -126,10 +126,7 @@ impl<C: clap::Subcommand + ChangesData> InHub<C> {
 }
 
 /// Returns the task hub for a command. `named` is the value of `--task-hub` or of its variable.
-pub(super) fn select_task_hub(
-    address: &ServerAddress,
-    named: Option<&str>,
-) -> Result<String, Failure> {
+pub fn select_task_hub(address: &ServerAddress, named: Option<&str>) -> Result<String, Failure> {
     let variable = std::env::var(HUB_VARIABLE).ok();
     if let (Some(named), Some(other)) = (named, &address.task_hub)
         && named.trim() != other
@@ -158,7 +155,7 @@ pub(super) fn select_task_hub(
 
 /// Output format of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Output {
+pub enum Output {
     /// Text for people. The format can change between versions.
     Table,
     /// JSON for programs.
@@ -166,60 +163,60 @@ pub(super) enum Output {
 }
 
 impl ServerArgs {
-    pub(super) fn task_hub(&self, named: &HubArg) -> Result<String, Failure> {
+    pub(crate) fn task_hub(&self, named: &HubArg) -> Result<String, Failure> {
         select_task_hub(&self.endpoint, named.task_hub.as_deref())
     }
 
     /// The task hub of the connection string.
-    pub(super) fn task_hub_of_endpoint(&self) -> Option<String> {
+    pub(crate) fn task_hub_of_endpoint(&self) -> Option<String> {
         self.endpoint.task_hub.clone()
     }
 
     /// Connects a client of the Durable Task service for one task hub.
-    pub(super) async fn connect_to_hub(&self, task_hub: &str) -> Result<Rpc, Failure> {
+    pub(crate) async fn connect_to_hub(&self, task_hub: &str) -> Result<Rpc, Failure> {
         Ok(durable_task_client(self.connect(Some(task_hub)).await?))
     }
 
     /// Connects for the work in a task hub. As for the SDKs, the server may create a missing one.
-    pub(super) async fn open(&self, task_hub: &str) -> Result<Rest, Failure> {
+    pub(crate) async fn open(&self, task_hub: &str) -> Result<Rest, Failure> {
         Ok(Rest::new(self.connect(Some(task_hub)).await?, &["hubs", task_hub]))
     }
 
     /// Connects for the requests below a path. This creates no task hub.
-    pub(super) async fn rest(&self, base: &[&str]) -> Result<Rest, Failure> {
+    pub(crate) async fn rest(&self, base: &[&str]) -> Result<Rest, Failure> {
         Ok(Rest::new(self.connect(None).await?, base))
     }
 
-    pub(super) fn has_credential(&self) -> bool {
+    pub(crate) fn has_credential(&self) -> bool {
         self.dial.has_credential()
     }
 
-    pub(super) async fn connect_as_operator(&self) -> Result<AdminClient, Failure> {
+    pub(crate) async fn connect_as_operator(&self) -> Result<AdminClient, Failure> {
         admin_client(&self.endpoint.url, &self.dial).await
     }
 
     /// Connects to the services of the server, for one task hub or for all.
-    pub(super) async fn connect(&self, task_hub: Option<&str>) -> Result<Connection, Failure> {
+    pub(crate) async fn connect(&self, task_hub: Option<&str>) -> Result<Connection, Failure> {
         let headers = Headers::new(task_hub, &self.dial)?;
         Ok(InterceptedService::new(channel(&self.endpoint.url, &self.dial).await?, headers))
     }
 }
 
 /// Creates a client of the Durable Task service.
-pub(super) fn durable_task_client(connection: Connection) -> Rpc {
+pub fn durable_task_client(connection: Connection) -> Rpc {
     TaskHubSidecarServiceClient::new(connection)
         .max_decoding_message_size(MAX_MESSAGE)
         .max_encoding_message_size(MAX_MESSAGE)
 }
 
 /// Connects a client for the requests of operators.
-pub(super) async fn admin_client(url: &str, args: &ClientArgs) -> Result<AdminClient, Failure> {
+pub(crate) async fn admin_client(url: &str, args: &ClientArgs) -> Result<AdminClient, Failure> {
     let channel = channel(url, args).await?;
     Ok(AdminClient::new(channel, args.authorization().map_err(invalid_argument)?))
 }
 
 /// Opens a connection to the server at a URL. If the URL is that of an HTTP port, the error says so.
-pub(super) async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
+pub async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
     let endpoint = endpoint(url)?;
     let dialer = args.grpc_dialer(endpoint.uri()).map_err(invalid_argument)?;
     let error: Box<dyn std::error::Error + Send + Sync> =
@@ -254,7 +251,7 @@ pub(super) async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Fai
 }
 
 /// Returns the settings for connections to the server at a URL.
-pub(super) fn endpoint(url: &str) -> Result<Endpoint, Failure> {
+pub fn endpoint(url: &str) -> Result<Endpoint, Failure> {
     let endpoint = Endpoint::from_shared(with_scheme(url)).map_err(|error| {
         Failure::new(
             Reason::Usage,
@@ -276,27 +273,27 @@ pub(super) fn endpoint(url: &str) -> Result<Endpoint, Failure> {
 }
 
 /// Adds `http://` to an address without a scheme.
-pub(super) fn with_scheme(url: &str) -> String {
+pub(crate) fn with_scheme(url: &str) -> String {
     if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
 }
 
 /// Converts an error about the TLS or authentication arguments to a `Failure`.
-pub(super) fn invalid_argument(error: anyhow::Error) -> Failure {
+pub(crate) fn invalid_argument(error: anyhow::Error) -> Failure {
     Failure::new(Reason::Usage, format!("{error:#}"))
 }
 
 /// Adds the same headers to every call as the SDKs (R1.12).
 #[derive(Clone)]
-pub(super) struct Headers {
+pub struct Headers {
     task_hub: Option<MetadataValue<Ascii>>,
     /// Id of the worker. Only workers send this header.
-    pub(super) worker: Option<MetadataValue<Ascii>>,
+    pub worker: Option<MetadataValue<Ascii>>,
     authorization: Option<MetadataValue<Ascii>>,
 }
 
 impl Headers {
     /// Creates the headers for calls. `task_hub` is `None` if the calls do not belong to a single task hub.
-    pub(super) fn new(task_hub: Option<&str>, args: &ClientArgs) -> Result<Headers, Failure> {
+    pub fn new(task_hub: Option<&str>, args: &ClientArgs) -> Result<Headers, Failure> {
         let task_hub = task_hub.map(|name| {
             name.parse().map_err(|_| {
                 let text = format!(

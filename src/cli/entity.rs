@@ -1,6 +1,8 @@
 //! `durahub entity`: shows the state of entities and the owners of their locks, and signals, calls and deletes entities.
 
 use clap::Subcommand;
+use durahub_api::model::{DeletedEntity, EntityDetails, Lock, LockParty, Time};
+use durahub_base::clock;
 use durahub_proto::{ErrorReason, wire};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
@@ -11,11 +13,9 @@ use super::instance::Input;
 use super::rest::PAGE_MAX;
 use super::values::{Period, parse_future_time, parse_period, parse_time};
 use super::{call, confirm, json, output};
-use crate::api::model::{DeletedEntity, EntityDetails, Lock, LockParty, Time};
-use crate::clock;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum EntityCommand {
+pub enum EntityCommand {
     /// Show one entity, its state, and what its operations wait for.
     Get {
         /// Id of the entity, as @name@key.
@@ -99,7 +99,7 @@ impl ChangesData for EntityCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(
+pub async fn run(
     command: EntityCommand,
     server: &ServerArgs,
     task_hub: &str,

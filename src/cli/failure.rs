@@ -5,13 +5,12 @@
 
 use std::fmt;
 
+use durahub_base::input::controls::escape_controls;
 use durahub_proto::ErrorReason;
 use tonic::{Code, Status};
 
-use crate::input::controls::escape_controls;
-
 /// Explains the exit codes in the help of the commands.
-pub(super) const EXIT_CODES: &str = "Exit codes:
+pub(crate) const EXIT_CODES: &str = "Exit codes:
   0  the command succeeded
   1  the command failed for a reason without a code of its own
   2  the arguments are invalid, or the confirmation --yes is missing
@@ -27,7 +26,7 @@ pub(super) const EXIT_CODES: &str = "Exit codes:
 
 /// Reason why a command failed. The number is the exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reason {
+pub enum Reason {
     /// The command failed for a reason that is not in this list.
     Other = 1,
     /// The arguments are invalid, or the confirmation `--yes` is missing.
@@ -52,17 +51,17 @@ pub(super) enum Reason {
 
 /// An error message with its exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    pub(super) reason: Reason,
+pub struct Failure {
+    pub reason: Reason,
     /// The reason in the JSON of the error.
-    pub(super) error_reason: Option<ErrorReason>,
+    pub error_reason: Option<ErrorReason>,
     /// The code of the server's error. A broken connection counts as `UNAVAILABLE`.
-    pub(super) code: Option<Code>,
+    pub code: Option<Code>,
     message: String,
 }
 
 impl Failure {
-    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Failure {
+    pub fn new(reason: Reason, message: impl Into<String>) -> Failure {
         let error_reason = match reason {
             Reason::NotFound => Some(ErrorReason::NotFound),
             Reason::Refused | Reason::Unchanged => Some(ErrorReason::WrongState),
@@ -78,12 +77,12 @@ impl Failure {
     }
 
     /// Replaces the general reason of the exit code.
-    pub(super) fn because(self, error_reason: impl Into<Option<ErrorReason>>) -> Failure {
+    pub(crate) fn because(self, error_reason: impl Into<Option<ErrorReason>>) -> Failure {
         Failure { error_reason: error_reason.into(), ..self }
     }
 
     /// Lets the refusal of an ended instance have the exit code for a command that changes nothing.
-    pub(super) fn unchanged_if_ended(self) -> Failure {
+    pub(crate) fn unchanged_if_ended(self) -> Failure {
         match self.error_reason {
             Some(ErrorReason::InstanceEnded | ErrorReason::InstanceTerminating) => {
                 Failure { reason: Reason::Unchanged, ..self }
@@ -93,11 +92,11 @@ impl Failure {
     }
 
     /// Fails, unless `--idempotent` accepts the state that the command has found. The message is then only a note.
-    pub(super) fn unless(self, is_accepted: bool) -> Result<(), Failure> {
+    pub(crate) fn unless(self, is_accepted: bool) -> Result<(), Failure> {
         if !is_accepted {
             return Err(self);
         }
-        crate::telemetry::logs::print_error(&format!("{self}\n"));
+        durahub_base::telemetry::logs::print_error(&format!("{self}\n"));
         Ok(())
     }
 }
@@ -139,7 +138,7 @@ impl From<Status> for Failure {
 }
 
 /// Appends the causes of an error to its message. Causes that the message already contains are omitted.
-pub(super) fn add_causes(message: &mut String, error: &dyn std::error::Error) {
+pub(crate) fn add_causes(message: &mut String, error: &dyn std::error::Error) {
     let mut cause = error.source();
     while let Some(error) = cause {
         let text = error.to_string();

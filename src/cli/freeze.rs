@@ -2,24 +2,24 @@
 
 use std::time::Duration;
 
+use durahub_api::model::Work;
+use durahub_runtime::policy::hub_settings::FROZEN;
 use serde_json::json;
 
 use super::output;
 use super::rest::Rest;
-use crate::api::model::Work;
-use crate::policy::hub_settings::FROZEN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Changes the setting. The call is never skipped, because it also completes a call that has failed halfway.
-pub(super) async fn set(hub: &Rest, is_frozen: bool) -> anyhow::Result<()> {
+pub(crate) async fn set(hub: &Rest, is_frozen: bool) -> anyhow::Result<()> {
     let values = json!({ FROZEN: if is_frozen { "yes" } else { "no" } });
     hub.call("PATCH", &["settings"]).body(values).send().await?;
     Ok(())
 }
 
 /// Waits until no worker runs a work item of a frozen task hub. Their results would be missing in an earlier backup.
-pub(super) async fn wait_for_workers(hub: &Rest, name: &str) -> anyhow::Result<()> {
+pub(crate) async fn wait_for_workers(hub: &Rest, name: &str) -> anyhow::Result<()> {
     let (mut shown, mut idle_answers) = (String::new(), 0);
     loop {
         let Work { running_items, missing_nodes, .. } = hub.get(&["work"]).read().await?;

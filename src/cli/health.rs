@@ -16,7 +16,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::connect::{self, ServerAddress};
-use crate::cli::client_args::ClientArgs;
+use crate::client_args::ClientArgs;
 
 /// Time limit for the complete response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Arguments of `durahub health`.
 #[derive(Debug, Args)]
-pub(super) struct HealthArgs {
+pub struct HealthArgs {
     /// URL of the HTTP port or the gRPC port of the node. Use https:// if the node has a certificate. Only the HTTP port
     /// says why a node is not ready.
     #[arg(
@@ -47,7 +47,7 @@ pub(super) struct HealthArgs {
 /// # Errors
 ///
 /// If the node does not respond within 5 seconds, or responds with another status than 200.
-pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<String> {
+pub async fn run(args: &HealthArgs) -> anyhow::Result<String> {
     let url = page(&args.endpoint.url, if args.live { "/livez" } else { "/readyz" })?;
     let response = async {
         match get(&args.dial, &url).await {
@@ -65,7 +65,7 @@ pub(super) async fn run(args: &HealthArgs) -> anyhow::Result<String> {
 }
 
 /// Returns whether a URL belongs to the HTTP port of a node.
-pub(super) async fn is_http_port(url: &str, dial: &ClientArgs) -> bool {
+pub(crate) async fn is_http_port(url: &str, dial: &ClientArgs) -> bool {
     let Ok(url) = page(url, "/livez") else { return false };
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, get(dial, &url)).await;
     response.is_ok_and(|response| response.is_ok_and(|(_, body)| body == "alive\n"))

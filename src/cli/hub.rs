@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Subcommand};
-
+use durahub_api::hubs::hub_file::json_schema;
+use durahub_api::model::{InstanceStatus, Items, Retention, TaskHub};
+use durahub_base::input::choice::most_similar;
+use durahub_base::input::duration;
 use durahub_proto::{ErrorReason, wire};
+use durahub_runtime::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
+use durahub_runtime::policy::retention;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -14,12 +19,6 @@ use super::failure::{EXIT_CODES, Failure, Reason};
 use super::hub_name::HubFlag;
 use super::rest::Rest;
 use super::{confirm, freeze, hub_file, hub_health, limit, output, resend, rule};
-use crate::api::hubs::hub_file::json_schema;
-use crate::api::model::{InstanceStatus, Items, Retention, TaskHub};
-use crate::input::choice::most_similar;
-use crate::input::duration;
-use crate::policy::hub_settings::{FROZEN, HUB_SETTINGS, retention_values};
-use crate::policy::retention;
 
 /// The statuses that have a retention.
 const ENDED: [InstanceStatus; 3] =
@@ -28,7 +27,7 @@ const ENDED: [InstanceStatus; 3] =
 /// Arguments of `durahub hub`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub(super) struct HubArgs {
+pub struct HubArgs {
     #[command(subcommand)]
     command: HubCommand,
     #[command(flatten)]
@@ -190,7 +189,7 @@ impl FromArgMatches for SettingArgs {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: HubArgs) -> anyhow::Result<()> {
+pub async fn run(args: HubArgs) -> anyhow::Result<()> {
     let flag = &args.flag;
     match args.command {
         HubCommand::Init { name } => {
@@ -351,7 +350,7 @@ async fn confirm_settings(
 }
 
 /// Returns the task hub that a misspelt name probably means.
-pub(super) async fn similar_name(server: &ServerArgs, name: &str) -> Option<String> {
+pub(crate) async fn similar_name(server: &ServerArgs, name: &str) -> Option<String> {
     let hubs = list_hubs(server).await.ok()?;
     most_similar(name, hubs.iter().map(|hub| hub.name.as_str())).map(str::to_owned)
 }

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use durahub_api::hubs::hub_file::{Report, check_hub_name, task_hub_in};
+use durahub_base::input::duration;
+use durahub_base::input::file;
+use durahub_base::telemetry::logs;
 use durahub_proto::own::task_hub_file_service_client::TaskHubFileServiceClient;
 use durahub_proto::{ErrorReason, own};
 use serde_json::json;
@@ -14,10 +18,6 @@ use super::connect::{Connection, MAX_MESSAGE, Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::{confirm, json, output};
-use crate::api::hubs::hub_file::{Report, check_hub_name, task_hub_in};
-use crate::input::duration;
-use crate::input::file;
-use crate::telemetry::logs;
 
 /// Pause between two attempts of `--wait`.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const SHOWN_ENTRIES: usize = 20;
 
 #[derive(Args, Debug)]
-pub(super) struct FileArgs {
+pub(crate) struct FileArgs {
     /// The TOML file, or - for standard input.
     file: PathBuf,
     /// Include the removal of all entries that the file lacks, even schedules that an app has created.
@@ -34,7 +34,7 @@ pub(super) struct FileArgs {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct ApplyArgs {
+pub(crate) struct ApplyArgs {
     #[command(flatten)]
     file: FileArgs,
     /// Confirm changes that can delete data, such as a shorter retention.
@@ -95,13 +95,13 @@ impl Input {
 /// The rules that we advise for a new application.
 const ADVISED_FILE: &str = include_str!("hub_init.toml");
 
-pub(super) fn init(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
+pub(crate) fn init(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
     check_hub_name(task_hub)
         .map_err(|remedy| Failure::new(Reason::Usage, format!("task hub: {remedy}")))?;
     print_file(server.output, &ADVISED_FILE.replace("\"default\"", &format!("\"{task_hub}\"")))
 }
 
-pub(super) async fn apply(
+pub(crate) async fn apply(
     server: &ServerArgs,
     flag: &HubFlag,
     args: ApplyArgs,
@@ -125,7 +125,7 @@ pub(super) async fn apply(
     }
 }
 
-pub(super) async fn diff(
+pub(crate) async fn diff(
     server: &ServerArgs,
     flag: &HubFlag,
     args: FileArgs,
@@ -140,7 +140,7 @@ pub(super) async fn diff(
     }
 }
 
-pub(super) async fn export(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
+pub(crate) async fn export(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
     let file = server.rest(&["hubs", task_hub]).await?.get(&["file"]).run().await?;
     print_file(server.output, &file.body)
 }
@@ -188,7 +188,7 @@ fn can_pass(error: &anyhow::Error) -> bool {
     })
 }
 
-pub(super) fn changes_text(report: &Report) -> String {
+pub(crate) fn changes_text(report: &Report) -> String {
     let new_hub = report.is_new.then(|| format!("+ task hub {}", report.task_hub));
     let lines = new_hub.into_iter().chain(report.changes.iter().map(ToString::to_string));
     lines.map(|line| output::escape_controls(&line) + "\n").collect()

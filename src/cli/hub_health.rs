@@ -1,15 +1,15 @@
 //! `durahub hub health`: the runs, failures and durations of each name.
 
 use clap::Args;
+use durahub_api::model::{HubHealth, NameHealth, RunError, short_error_type};
+use durahub_base::clock::duration;
 
 use super::connect::{Output, ServerArgs};
 use super::hub_name::HubFlag;
 use super::{json, output};
-use crate::api::model::{HubHealth, NameHealth, RunError, short_error_type};
-use crate::clock::duration;
 
 #[derive(Args, Debug)]
-pub(super) struct HealthArgs {
+pub(crate) struct HealthArgs {
     /// Name of the task hub. Default: default.
     #[arg(value_name = "NAME")]
     hub: Option<String>,
@@ -18,7 +18,7 @@ pub(super) struct HealthArgs {
     only: Option<String>,
 }
 
-pub(super) async fn run(
+pub(crate) async fn run(
     server: &ServerArgs,
     flag: &HubFlag,
     args: HealthArgs,

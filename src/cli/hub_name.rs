@@ -11,16 +11,16 @@ use super::output;
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Server")]
-pub(super) struct HubFlag {
+pub(crate) struct HubFlag {
     /// Task hub, instead of the name in the command or in the file. Without a name, DURAHUB_TASK_HUB or the connection
     /// string applies, except for delete and --recreate.
     #[arg(long, global = true, value_name = "NAME")]
-    pub(super) task_hub: Option<String>,
+    pub(crate) task_hub: Option<String>,
 }
 
 impl HubFlag {
     /// Returns the task hub that the command itself names.
-    pub(super) fn explicit(&self, argument: Option<String>) -> Result<String, Failure> {
+    pub(crate) fn explicit(&self, argument: Option<String>) -> Result<String, Failure> {
         match (argument, self.task_hub.as_deref().map(str::trim)) {
             (Some(name), Some(other)) if name != other => Err(usage(format!(
                 "the command names the task hubs {name} and {other}; remove one"
@@ -33,7 +33,7 @@ impl HubFlag {
         }
     }
 
-    pub(super) fn select(
+    pub(crate) fn select(
         &self,
         server: &ServerArgs,
         argument: Option<String>,
@@ -42,7 +42,7 @@ impl HubFlag {
             return self.explicit(argument);
         }
         let name = self.explicit(variable().or_else(|| server.task_hub_of_endpoint()))?;
-        crate::telemetry::logs::print_error(&format!(
+        durahub_base::telemetry::logs::print_error(&format!(
             "task hub: {}\n",
             output::escape_controls(&name)
         ));
@@ -50,7 +50,7 @@ impl HubFlag {
     }
 
     /// Like the commands for instances, for a command that changes nothing.
-    pub(super) fn select_or_default(
+    pub(crate) fn select_or_default(
         &self,
         server: &ServerArgs,
         argument: Option<String>,
@@ -63,7 +63,7 @@ impl HubFlag {
     }
 
     /// `in_file` is the value of `task_hub`.
-    pub(super) fn for_file(
+    pub(crate) fn for_file(
         &self,
         server: &ServerArgs,
         in_file: Option<String>,

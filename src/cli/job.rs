@@ -5,6 +5,12 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use durahub_api::actions::arguments_of;
+use durahub_api::model::{
+    Action, CreatedJob, DryRun, InstanceStatus, Items, Job, JobPhase, JobRequest, Skipped,
+};
+use durahub_base::input::words::{clean, words};
+use durahub_base::telemetry::logs;
 use prost_types::Timestamp;
 use serde_json::json;
 
@@ -16,12 +22,6 @@ use super::reconnect::Reconnect;
 use super::rest::Rest;
 use super::values::{add_parser, filter_text, parse_time};
 use super::{confirm, output};
-use crate::api::actions::arguments_of;
-use crate::api::model::{
-    Action, CreatedJob, DryRun, InstanceStatus, Items, Job, JobPhase, JobRequest, Skipped,
-};
-use crate::input::words::{clean, words};
-use crate::telemetry::logs;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Without a terminal, each of this many polls prints a line about the progress.
@@ -38,7 +38,7 @@ const EXAMPLES: &str = "Examples:
   durahub job create raise name:Approval status:running --event approve --input true";
 
 #[derive(Debug, Subcommand)]
-pub(super) enum JobCommand {
+pub enum JobCommand {
     /// Apply an action to all instances that match a filter.
     ///
     /// The command shows a dry run, asks, and then shows the progress. The server runs the job, so it continues after
@@ -65,14 +65,14 @@ pub(super) enum JobCommand {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Number {
+pub struct Number {
     /// Number of the job.
     number: u32,
 }
 
 #[derive(Args, Debug)]
 #[command(mut_args(add_parser))]
-pub(super) struct CreateArgs {
+pub struct CreateArgs {
     #[command(flatten)]
     request: JobRequest,
     /// Filter as in durahub instance list, such as error:TimeoutError ended:today.
@@ -160,11 +160,7 @@ fn check_option(action: Action, option: &str) -> Result<(), Failure> {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(
-    command: JobCommand,
-    server: &ServerArgs,
-    task_hub: &str,
-) -> anyhow::Result<()> {
+pub async fn run(command: JobCommand, server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
     let jobs = Jobs { rest: server.open(task_hub).await?, server, task_hub };
     match command {
         JobCommand::Create(args) => jobs.create(&args).await,

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::failure::{Failure, Reason};
 use super::output;
 
-pub(super) fn decode<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
+pub(crate) fn decode<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
     serde_json::from_str(text).map_err(|error| {
         let text = format!(
             "cannot read the server's answer; use the binary of the server's version: {error}"
@@ -17,24 +17,24 @@ pub(super) fn decode<T: DeserializeOwned>(text: &str) -> Result<T, Failure> {
 }
 
 /// Prints an answer with its fields in the order of the alphabet.
-pub(super) fn print(answer: &impl Serialize) -> anyhow::Result<()> {
+pub(crate) fn print(answer: &impl Serialize) -> anyhow::Result<()> {
     output::print_json(&json!(answer))
 }
 
 /// Returns the name that JSON has for the value of an enum.
-pub(super) fn name(value: impl Serialize) -> String {
+pub(crate) fn name(value: impl Serialize) -> String {
     json!(value).as_str().unwrap_or_default().to_owned()
 }
 
 /// Formats a text that may be missing as the cell of a table.
-pub(super) fn cell(text: &Option<String>) -> String {
+pub(crate) fn cell(text: &Option<String>) -> String {
     output::escape_controls(text.as_deref().unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::model::{Count, Time};
+    use durahub_api::model::{Count, Time};
 
     #[test]
     fn a_missing_field_is_an_error_and_an_unknown_one_is_not() {

@@ -1,17 +1,19 @@
 //! `durahub hub limit`: pauses and resumes work, and shows how much waits for the limits of a task hub.
 
 use clap::{ArgGroup, Args};
+use durahub_api::model::{Items, Limit};
+use durahub_base::input::duration;
 use durahub_proto::ErrorReason;
 use durahub_proto::own::{self, WorkKind};
+use durahub_runtime::policy::limit_options::{
+    NEVER, list_text, retry_time_text, time_or_never_text,
+};
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
-use crate::api::model::{Items, Limit};
-use crate::input::duration;
-use crate::policy::limit_options::{NEVER, list_text, retry_time_text, time_or_never_text};
 
 const EXAMPLES: &str = "Examples:
   durahub hub limit default
@@ -23,7 +25,7 @@ const EXAMPLES: &str = "Examples:
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"]).requires("change")))]
 #[command(group(ArgGroup::new("change").args(["pause", "resume"]).requires("target")))]
-pub(super) struct LimitArgs {
+pub(crate) struct LimitArgs {
     /// Name of the task hub.
     hub: Option<String>,
     /// The activities with this name. In a name, * stands for any text, and case does not matter.
@@ -59,7 +61,7 @@ impl LimitArgs {
 }
 
 /// Pauses or resumes work if the arguments name some, and prints all limits.
-pub(super) async fn run(
+pub(crate) async fn run(
     server: &ServerArgs,
     flag: &HubFlag,
     args: LimitArgs,

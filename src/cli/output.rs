@@ -9,20 +9,19 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use durahub_api::model::{InstanceStatus, Time};
+use durahub_base::clock;
+use durahub_base::input::controls::escape_in_json;
 use serde::Serialize;
 
-use crate::api::model::{InstanceStatus, Time};
-use crate::clock;
-use crate::input::controls::escape_in_json;
-
-pub(crate) use crate::input::controls::escape_controls;
+pub use durahub_base::input::controls::escape_controls;
 
 const NANOS_PER_MS: i64 = 1_000_000;
 /// A list shows this many characters of an error.
 const ERROR_LENGTH: usize = 80;
 
 /// Writes text to standard output. It is not an error if the reader has closed the pipe, as `| head` does.
-pub(crate) fn print(text: &str) -> anyhow::Result<()> {
+pub fn print(text: &str) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -31,17 +30,17 @@ pub(crate) fn print(text: &str) -> anyhow::Result<()> {
 }
 
 /// Writes a line to standard error about a problem that does not end the command.
-pub(crate) fn note(text: &str) {
+pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "warning: {}", escape_controls(text));
 }
 
 /// Writes a line to standard error about the progress of a long command.
-pub(crate) fn progress(text: &str) {
+pub fn progress(text: &str) {
     let _ = writeln!(io::stderr(), "{}", escape_controls(text));
 }
 
 /// Prints JSON with line breaks and indentation.
-pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
+pub fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
     let text = serde_json::to_string_pretty(value).context("convert the output to JSON")?;
     print(&escape_in_json(&(text + "\n")))
 }
@@ -77,13 +76,13 @@ pub(crate) fn table(rows: &[impl AsRef<[String]>]) -> String {
 }
 
 /// Formats names and values, with one pair per line.
-pub(crate) fn pairs(pairs: &[(&str, String)]) -> String {
+pub fn pairs(pairs: &[(&str, String)]) -> String {
     let rows = pairs.iter().map(|(name, value)| [(*name).to_owned(), value.clone()]);
     table(&rows.collect::<Vec<_>>())
 }
 
 /// Formats a number of instances. One that is not exact is a lower bound.
-pub(super) fn instances_count(count: u64, is_exact: bool) -> String {
+pub(crate) fn instances_count(count: u64, is_exact: bool) -> String {
     format!(
         "{}{count} instance{}",
         if is_exact { "" } else { "at least " },
@@ -117,7 +116,7 @@ pub(crate) fn first_line(text: &str) -> String {
 }
 
 /// Formats a size such as `1.5 MiB`.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     bytesize::ByteSize(bytes).to_string()
 }
 

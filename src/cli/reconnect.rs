@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use durahub_base::telemetry::logs;
 use tonic::Code;
 
 use super::failure::Failure;
-use crate::telemetry::logs;
 
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The first problem is reported on standard error.
 #[derive(Default)]
-pub(super) struct Reconnect {
+pub(crate) struct Reconnect {
     is_reported: bool,
     /// Whether a call with an unknown outcome may be repeated too.
     is_call_repeatable: bool,
@@ -19,12 +19,12 @@ pub(super) struct Reconnect {
 
 impl Reconnect {
     /// For a call that has no further effect if the server executes it twice.
-    pub(super) fn for_repeatable_call() -> Reconnect {
+    pub(crate) fn for_repeatable_call() -> Reconnect {
         Reconnect { is_reported: false, is_call_repeatable: true }
     }
 
     /// Pauses before the next try if the call was interrupted. Returns any other failure.
-    pub(super) async fn wait_after(&mut self, failure: Failure) -> Result<(), Failure> {
+    pub(crate) async fn wait_after(&mut self, failure: Failure) -> Result<(), Failure> {
         match failure.code {
             Some(Code::Unavailable) => {}
             Some(Code::Unknown | Code::DeadlineExceeded) if self.is_call_repeatable => {}

@@ -1,16 +1,16 @@
 //! `durahub hub resend`: sends the activities again that the server retries, or that workers have given back too often.
 
 use clap::Args;
+use durahub_api::changes::ResentActivities;
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
-use crate::api::changes::ResentActivities;
 
 #[derive(Args, Debug)]
-pub(super) struct ResendArgs {
+pub(crate) struct ResendArgs {
     /// Name of the task hub.
     hub: Option<String>,
     /// Name of the activities. * stands for any text, and case does not matter.
@@ -18,7 +18,7 @@ pub(super) struct ResendArgs {
     activity: String,
 }
 
-pub(super) async fn run(
+pub(crate) async fn run(
     server: &ServerArgs,
     flag: &HubFlag,
     args: ResendArgs,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use durahub_api::model::Items;
+use durahub_base::input::duration;
 use durahub_proto::own::rest_service_client::RestServiceClient;
 use durahub_proto::own::{RestRequest, RestResponse};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -12,39 +14,37 @@ use tonic::{Code, Status};
 use super::connect::{Connection, Rpc, durable_task_client};
 use super::failure::{Failure, Reason};
 use super::{json, output};
-use crate::api::model::Items;
-use crate::input::duration;
 
 /// Maximum number of items on a page.
-pub(super) const PAGE_MAX: usize = 1000;
+pub(crate) const PAGE_MAX: usize = 1000;
 
 /// Creates the requests below one path, usually that of a task hub.
 #[derive(Clone)]
-pub(super) struct Rest {
+pub(crate) struct Rest {
     connection: Connection,
     base: Vec<String>,
 }
 
 impl Rest {
-    pub(super) fn new(connection: Connection, base: &[&str]) -> Rest {
+    pub(crate) fn new(connection: Connection, base: &[&str]) -> Rest {
         Rest { connection, base: base.iter().map(ToString::to_string).collect() }
     }
 
     /// A client of the SDKs' protocol on the same connection.
-    pub(super) fn rpc(&self) -> Rpc {
+    pub(crate) fn rpc(&self) -> Rpc {
         durable_task_client(self.connection.clone())
     }
 
-    pub(super) fn get(&self, path: &[&str]) -> RestCall {
+    pub(crate) fn get(&self, path: &[&str]) -> RestCall {
         self.call("GET", path)
     }
 
-    pub(super) fn post(&self, path: &[&str]) -> RestCall {
+    pub(crate) fn post(&self, path: &[&str]) -> RestCall {
         self.call("POST", path)
     }
 
     /// `path` has the segments after the base, such as `["orchestrations", id]`.
-    pub(super) fn call(&self, method: &str, path: &[&str]) -> RestCall {
+    pub(crate) fn call(&self, method: &str, path: &[&str]) -> RestCall {
         let segments = self.base.iter().map(String::as_str).chain(path.iter().copied());
         let has_empty_segment = segments.clone().any(str::is_empty);
         let path: String = segments.map(|it| format!("/{}", encode(it))).collect();
@@ -63,7 +63,7 @@ fn encode(text: &str) -> String {
 
 /// A request that has not been sent yet.
 #[derive(Clone)]
-pub(super) struct RestCall {
+pub(crate) struct RestCall {
     connection: Connection,
     request: RestRequest,
     has_empty_segment: bool,
@@ -71,7 +71,7 @@ pub(super) struct RestCall {
 
 impl RestCall {
     /// Adds a parameter to the query, unless its value is empty.
-    pub(super) fn with(mut self, name: &str, value: impl ToString) -> RestCall {
+    pub(crate) fn with(mut self, name: &str, value: impl ToString) -> RestCall {
         let (path, value) = (&mut self.request.path, value.to_string());
         if !value.is_empty() {
             let separator = if path.contains('?') { '&' } else { '?' };
@@ -80,24 +80,24 @@ impl RestCall {
         self
     }
 
-    pub(super) fn body(mut self, body: impl Serialize) -> RestCall {
+    pub(crate) fn body(mut self, body: impl Serialize) -> RestCall {
         self.request.body = serde_json::json!(body).to_string();
         self
     }
 
-    pub(super) fn key(mut self, key: Option<String>) -> RestCall {
+    pub(crate) fn key(mut self, key: Option<String>) -> RestCall {
         self.request.idempotency_key = key;
         self
     }
 
     /// Lets the server wait for a result. It may answer earlier, with the status 202.
-    pub(super) fn wait(mut self, time: Duration) -> RestCall {
+    pub(crate) fn wait(mut self, time: Duration) -> RestCall {
         self.request.wait_milliseconds = Some(duration::milliseconds(time));
         self
     }
 
     /// Returns the response, and prints nothing.
-    pub(super) async fn send(self) -> Result<RestResponse, Failure> {
+    pub(crate) async fn send(self) -> Result<RestResponse, Failure> {
         // Such a path could belong to another operation.
         if self.has_empty_segment {
             let text = "an id or a name is empty; check the arguments, and the variables in them";
@@ -120,19 +120,19 @@ impl RestCall {
     }
 
     /// Returns the response, and prints its warnings.
-    pub(super) async fn run(self) -> Result<RestResponse, Failure> {
+    pub(crate) async fn run(self) -> Result<RestResponse, Failure> {
         let response = self.send().await?;
         response.warnings.iter().for_each(|warning| output::note(warning));
         Ok(response)
     }
 
     /// Returns the body of the response, and prints its warnings.
-    pub(super) async fn read<T: DeserializeOwned>(self) -> Result<T, Failure> {
+    pub(crate) async fn read<T: DeserializeOwned>(self) -> Result<T, Failure> {
         json::decode(&self.run().await?.body)
     }
 
     /// Returns the items of all pages.
-    pub(super) async fn read_all<T: DeserializeOwned>(self) -> Result<Vec<T>, Failure> {
+    pub(crate) async fn read_all<T: DeserializeOwned>(self) -> Result<Vec<T>, Failure> {
         let (mut items, mut next) = (Vec::new(), Some(String::new()));
         while let Some(token) = next {
             let page: Items<T> =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgGroup, ArgMatches, Args, FromArgMatches};
+use durahub_api::hubs::hub_file::{RULE_FLAGS, Report, RuleList};
 use durahub_proto::own::WorkKind;
 use tonic::Code;
 
@@ -13,7 +14,6 @@ use super::hub_file::changes_text;
 use super::hub_name::HubFlag;
 use super::rest::RestCall;
 use super::{confirm, json, output};
-use crate::api::hubs::hub_file::{RULE_FLAGS, Report, RuleList};
 
 const EXAMPLES: &str = "Special values:
   default  removes the name's own value, so that a pattern or the default applies
@@ -33,7 +33,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 #[command(group(ArgGroup::new("target").args(["activity", "orchestration", "entity"])))]
 #[command(group(ArgGroup::new("change").args(flag_names()).multiple(true).requires("target")))]
-pub(super) struct RuleArgs {
+pub(crate) struct RuleArgs {
     /// Name of the task hub.
     hub: Option<String>,
     /// The activities with this name. In a name, * stands for any text, and case does not matter.
@@ -98,7 +98,7 @@ fn flag_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// clap suggests the word with the most similar letters, which would set the wrong handler, or miss this command.
-pub(super) fn with_better_tip(mut error: clap::Error) -> clap::Error {
+pub fn with_better_tip(mut error: clap::Error) -> clap::Error {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let (flag, usage) = (text(ContextKind::InvalidArg), text(ContextKind::Usage));
     let is_rule_flag = flag_names().any(|it| flag.strip_prefix("--") == Some(it));
@@ -125,7 +125,7 @@ pub(super) fn with_better_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-pub(super) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(server: &ServerArgs, flag: &HubFlag, args: RuleArgs) -> anyhow::Result<()> {
     let RuleArgs {
         hub,
         activity,

@@ -18,7 +18,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `durahub cluster check-scale-in`.
 #[derive(Debug, Args)]
-pub(super) struct ScaleInArgs {
+pub(crate) struct ScaleInArgs {
     /// Peer addresses of all nodes that continue to run, comma separated. The command asks these nodes if --endpoint
     /// has no current status.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
@@ -33,7 +33,7 @@ pub(super) struct ScaleInArgs {
 }
 
 /// Runs the check. Returns the text to print.
-pub(super) async fn run(
+pub(crate) async fn run(
     args: &ScaleInArgs,
     url: &str,
     dial: &ClientArgs,

@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
+use durahub_backup::{
+    Inventory, Location, Period, StoredBackup, format_millis, format_time, periods,
+};
 use serde_json::{Value, json};
 
 use super::connect::Output;
 use super::output::{self, print};
-use crate::backup::{
-    Inventory, Location, Period, StoredBackup, format_millis, format_time, periods,
-};
 
-pub(super) async fn verify(
+pub(crate) async fn verify(
     from: &Location,
     key_file: Option<&Path>,
     format: Output,
@@ -45,7 +45,7 @@ pub(super) async fn verify(
     print(&text)
 }
 
-pub(super) async fn list(location: &Location, format: Output) -> anyhow::Result<()> {
+pub(crate) async fn list(location: &Location, format: Output) -> anyhow::Result<()> {
     let inventory = Inventory::read(location).await?;
     let periods = periods(&inventory).await?;
     for problem in periods.iter().filter_map(|period| period.problem.as_ref()) {
@@ -113,13 +113,13 @@ fn with_period(backup: &StoredBackup, periods: &[Period]) -> Value {
     value
 }
 
-pub(super) fn describe(backup: &StoredBackup) -> String {
+pub fn describe(backup: &StoredBackup) -> String {
     let (time, size) = (format_time(backup.manifest.time), output::size(backup.manifest.bytes));
     let encrypted = if backup.manifest.is_encrypted() { ", encrypted" } else { "" };
     format!("the backup {} (state of {time}, {size}{encrypted})", backup.directory)
 }
 
-pub(super) fn as_json(StoredBackup { directory, manifest, .. }: &StoredBackup) -> Value {
+pub(crate) fn as_json(StoredBackup { directory, manifest, .. }: &StoredBackup) -> Value {
     json!({
         "backup": directory.to_string(),
         "state": "complete",

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use durahub_api::model::{AdvanceTime, AdvancedTime};
+use durahub_base::input::duration;
 use serde_json::json;
 
 use super::connect::{Output, ServerArgs};
 use super::failure::EXIT_CODES;
 use super::output;
-use crate::api::model::{AdvanceTime, AdvancedTime};
-use crate::input::duration;
 
 /// Arguments of `durahub time`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub(super) struct TimeArgs {
+pub struct TimeArgs {
     #[command(subcommand)]
     command: TimeCommand,
     #[command(flatten)]
@@ -35,7 +35,7 @@ enum TimeCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(args: TimeArgs) -> anyhow::Result<()> {
+pub async fn run(args: TimeArgs) -> anyhow::Result<()> {
     let TimeCommand::Advance { duration } = args.command;
     let request = AdvanceTime { milliseconds: duration::milliseconds(duration) };
     let answer: AdvancedTime =

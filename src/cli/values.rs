@@ -1,18 +1,18 @@
-//! Lets clap read the values of flags with the readers of [`crate::input`], and prints their warnings.
+//! Lets clap read the values of flags with the readers of [`durahub_base::input`], and prints their warnings.
 
 use clap::{Arg, Command};
+use durahub_base::clock;
+use durahub_base::input::shell::Syntax;
+use durahub_base::input::time::{Direction, TimeReader};
+use durahub_base::input::words::{key_and_value, quote, words};
+use durahub_base::input::{duration, payload, time};
+use durahub_engine::time::timestamp;
 use prost_types::Timestamp;
 
 use super::output;
-use crate::clock;
-use crate::engine::time::timestamp;
-use crate::input::shell::Syntax;
-use crate::input::time::{Direction, TimeReader};
-use crate::input::words::{key_and_value, quote, words};
-use crate::input::{duration, payload, time};
 
 /// Adds the rules for all flags: a choice works in any case, a time can begin with `-`, and an empty variable is not set.
-pub(super) fn with_common_rules(command: Command) -> Command {
+pub fn with_common_rules(command: Command) -> Command {
     let with_rules = |arg: Arg| {
         let is_choice = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
         let is_time =
@@ -29,7 +29,7 @@ pub(super) fn with_common_rules(command: Command) -> Command {
 }
 
 /// Lets an option of an action read its value as all options of the command line do.
-pub(super) fn add_parser(option: clap::Arg) -> clap::Arg {
+pub(crate) fn add_parser(option: clap::Arg) -> clap::Arg {
     match option.get_value_names() {
         Some([name]) if name == "JSON" => option.value_parser(parse_json),
         Some([name]) if name == "DURATION" => {
@@ -41,9 +41,9 @@ pub(super) fn add_parser(option: clap::Arg) -> clap::Arg {
 
 /// A time, or a whole day. Both ends belong to it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Period {
-    pub(super) first: Timestamp,
-    pub(super) last: Timestamp,
+pub struct Period {
+    pub(crate) first: Timestamp,
+    pub(crate) last: Timestamp,
 }
 
 fn read_period(text: &str, direction: Direction) -> Result<Period, &'static str> {
@@ -53,42 +53,42 @@ fn read_period(text: &str, direction: Direction) -> Result<Period, &'static str>
 }
 
 /// Like [`parse_time`], in nanoseconds since the Unix epoch.
-pub(super) fn parse_nanos(text: &str) -> Result<i64, &'static str> {
+pub fn parse_nanos(text: &str) -> Result<i64, &'static str> {
     TimeReader::utc(clock::now()).time(text, Direction::Past)
 }
 
-pub(super) fn parse_period(text: &str) -> Result<Period, &'static str> {
+pub(crate) fn parse_period(text: &str) -> Result<Period, &'static str> {
     read_period(text, Direction::Past)
 }
 
 /// A duration such as `1h` means the time before now.
-pub(super) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
+pub(crate) fn parse_time(text: &str) -> Result<Timestamp, &'static str> {
     parse_period(text).map(|period| period.first)
 }
 
 /// A duration such as `10s` means the time after now.
-pub(super) fn parse_future_time(text: &str) -> Result<Timestamp, &'static str> {
+pub(crate) fn parse_future_time(text: &str) -> Result<Timestamp, &'static str> {
     read_period(text, Direction::Future).map(|period| period.first)
 }
 
 /// The beginning or the end of a schedule's period, as the user has typed it.
 #[derive(Clone, Debug)]
-pub(super) struct Boundary {
-    pub(super) time: Timestamp,
+pub struct Boundary {
+    pub(crate) time: Timestamp,
     text: String,
 }
 
 impl Boundary {
-    pub(super) fn parse_past(text: &str) -> Result<Boundary, &'static str> {
+    pub(crate) fn parse_past(text: &str) -> Result<Boundary, &'static str> {
         Ok(Boundary { time: parse_time(text)?, text: text.to_owned() })
     }
 
-    pub(super) fn parse_future(text: &str) -> Result<Boundary, &'static str> {
+    pub(crate) fn parse_future(text: &str) -> Result<Boundary, &'static str> {
         Ok(Boundary { time: parse_future_time(text)?, text: text.to_owned() })
     }
 
     /// Warns if the user probably means another time: one in the schedule's zone, or the end of the last day.
-    pub(super) fn warn(&self, flag: &str, is_end: bool, zone_name: &str) {
+    pub(crate) fn warn(&self, flag: &str, is_end: bool, zone_name: &str) {
         if let Some((meant, what)) =
             time::meant_boundary(&self.text, is_end, zone_name, clock::now())
         {
@@ -101,7 +101,7 @@ impl Boundary {
 }
 
 /// Checks that a payload is JSON, which the SDKs require.
-pub(super) fn parse_json(text: &str) -> Result<String, String> {
+pub(crate) fn parse_json(text: &str) -> Result<String, String> {
     check_json(text, Syntax::LOCAL)
 }
 
@@ -144,7 +144,7 @@ fn check_json(text: &str, shell: Syntax) -> Result<String, String> {
     Err(format!("this is not JSON; write {}{other_shells}", shell.quote(&json)))
 }
 
-pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_tag(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("write KEY=VALUE".to_owned()),
@@ -152,7 +152,7 @@ pub(super) fn parse_tag(text: &str) -> Result<(String, String), String> {
 }
 
 /// Joins the arguments of a filter. A shell turns `name:"a b"` into one argument without quotes, which gets them back.
-pub(super) fn filter_text(arguments: &[String]) -> String {
+pub(crate) fn filter_text(arguments: &[String]) -> String {
     let with_quotes = |argument: &String| {
         let (key, value) = key_and_value(argument)
             .filter(|(_, value)| !value.contains(['"', '\'', '‘', '“', '„']))?;

@@ -1,15 +1,14 @@
 //! `durahub worker`: shows the connected workers, and the work that none of them accepts.
 
 use clap::Subcommand;
+use durahub_api::model::{ItemKind, Slots, UnclaimedName, Work, Worker};
 use serde_json::{Value, json};
 
 use super::connect::{ChangesData, Output, ServerArgs};
-
 use super::output;
-use crate::api::model::{ItemKind, Slots, UnclaimedName, Work, Worker};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum WorkerCommand {
+pub enum WorkerCommand {
     /// List the workers that are connected to any node, and waiting work that none of them accepts.
     ///
     /// The columns ORCHESTRATORS, ACTIVITIES and ENTITIES show how many work items a worker executes, and how many it
@@ -26,7 +25,7 @@ impl ChangesData for WorkerCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(
+pub async fn run(
     WorkerCommand::List: WorkerCommand,
     server: &ServerArgs,
     task_hub: &str,

@@ -15,12 +15,12 @@ use std::str::FromStr;
 
 use axum::http::Uri;
 use clap::ValueEnum;
+use durahub_base::input::age_key;
 use toml::Value;
 
 use super::values::SettingType;
-use crate::input::age_key;
 
-pub(super) use crate::auth::is_secure_url;
+pub(super) use durahub_base::auth::is_secure_url;
 
 /// The allowed values of a setting of type `T`, and their text form.
 pub(super) struct Allowed<T> {
@@ -223,7 +223,7 @@ pub(super) fn fixed_time() -> Allowed<String> {
         |value: &Value| {
             // TOML reads a time without quotes as a type of its own.
             let text = value.as_datetime().map(ToString::to_string).or_else(|| text_of(value))?;
-            crate::input::time::fixed(&text).map(|_| text)
+            durahub_base::input::time::fixed(&text).map(|_| text)
         },
         |text: &String| Value::from(text.as_str()),
     )
@@ -393,7 +393,7 @@ mod tests {
             ("Information", "info"),
             ("WARNING", "warn"),
             ("Critical", "error"),
-            ("info, durahub::engine=Trace", "info,durahub::engine=trace"),
+            ("info, durahub_engine=Trace", "info,durahub_engine=trace"),
         ] {
             assert_eq!(parse(written).as_deref(), Some(filter), "{written}");
         }

@@ -27,10 +27,10 @@ mod values;
 
 use std::path::{Path, PathBuf};
 
+use durahub_base::input::choice::most_similar;
+use durahub_base::input::{age_key, file};
 use toml::Value;
 
-use crate::input::choice::most_similar;
-use crate::input::{age_key, file};
 use declare::Setting;
 pub use flags::{Flags, UnlistedFlags};
 pub(crate) use ports::PEER_CHOICES;

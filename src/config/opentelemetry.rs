@@ -1,8 +1,7 @@
 //! The `OTEL_*` variables that are no settings. They are often set for all programs of a machine.
 
+use durahub_base::input::choice;
 use percent_encoding::percent_decode_str;
-
-use crate::input::choice;
 
 const ENDPOINT: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
 const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";

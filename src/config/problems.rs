@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use durahub_base::admission::pressure::Watermark;
+use durahub_base::input::choice::most_similar;
+use durahub_base::input::{duration, file, size};
+
 use super::{AuthMode, Config};
-use crate::admission::pressure::Watermark;
-use crate::input::choice::most_similar;
-use crate::input::{duration, file, size};
 
 /// A problem of the configuration, with the origin of the value and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]

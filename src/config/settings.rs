@@ -20,14 +20,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use durahub_base::admission::pressure::Watermark;
+use durahub_base::auth::GrantRule;
+use durahub_base::tls::PlaintextPolicy;
 use rustls_pki_types::ServerName;
 
 use super::allowed::*;
 use super::declare::{Setting, settings};
 use super::values::{ByteSize, gib, kib, mib};
-use crate::admission::pressure::Watermark;
-use crate::auth::GrantRule;
-use crate::tls::PlaintextPolicy;
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -124,7 +124,7 @@ settings! {
         /// What happens if a worker's code does not fit a history, in task hubs without their own setting. hold: the
         /// orchestration waits until the deploy is rolled back. fail: it fails.
         on_nondeterminism: OnNondeterminism = OnNondeterminism::Hold, one_of(), reload: true;
-        /// Minimum level of log lines. The level can differ between modules, for example info,durahub::dispatch=debug.
+        /// Minimum level of log lines. The level can differ between modules, for example info,durahub_runtime::dispatch=debug.
         /// Use debug to find the cause of a problem.
         log_level: String = "info".to_owned(), log_filter(), reload: true, also: Some("DTS_EMULATOR_LOG_LEVEL");
         /// Format of log lines: text for people, json for log collectors. auto: text on a terminal, otherwise json.

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::admission::pressure::Watermark;
-use crate::input::{choice, duration, file, size};
+use durahub_base::admission::pressure::Watermark;
+use durahub_base::input::{choice, duration, file, size};
 
 /// Type of a single value in the configuration. Lists and optional values consist of such values.
 pub(super) trait SettingType: Sized + 'static {

@@ -4,6 +4,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
+use durahub_base::auth::rpc;
+use durahub_base::clock::Clock;
 use durahub_cluster::FaultHook;
 use durahub_cluster::testing::fuzz;
 use durahub_proto::wire::task_hub_sidecar_service_client::TaskHubSidecarServiceClient;
@@ -17,8 +19,6 @@ use tonic::service::Routes;
 
 use super::NOW;
 use super::messages::Input;
-use crate::auth::rpc;
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::node::in_process::InProcessNode;
 

@@ -21,14 +21,14 @@ use tempfile::TempDir;
 pub use calls::{grpc, peer_frames};
 pub use fuzz::snapshots;
 
-use crate::api::instances::filter as language;
-use crate::auth::jwt::{self, KeySet};
-use crate::auth::roles::GrantRule;
-use crate::auth::{JwtSettings, KeySource, signatures, tokens as token_file};
-use crate::backup::{Choice, Location, RestoreOptions, StoredBackup};
 use crate::config::{Config, Flags};
-use crate::dispatch::queue::token::CompletionToken;
-use crate::telemetry::spans::SpanParent;
+use durahub_api::instances::filter as language;
+use durahub_backup::{Choice, Location, RestoreOptions, StoredBackup};
+use durahub_base::auth::jwt::{self, KeySet};
+use durahub_base::auth::roles::GrantRule;
+use durahub_base::auth::{JwtSettings, KeySource, signatures, tokens as token_file};
+use durahub_base::telemetry::spans::SpanParent;
+use durahub_runtime::dispatch::queue::token::CompletionToken;
 
 /// A time in 2027, in nanoseconds since the Unix epoch.
 const NOW: i64 = 1_800_000_000_000_000_000;
@@ -133,7 +133,7 @@ pub fn filter(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let parse = |text: &str| language::parse(text, Default::default(), NOW);
     let _ = (parse(&text), parse(&language::with_fixed_times(&text, NOW)));
-    if let Ok(filter) = parse(&format!("name:{}", crate::input::words::exactly(&text))) {
+    if let Ok(filter) = parse(&format!("name:{}", durahub_base::input::words::exactly(&text))) {
         assert_eq!(filter.name, text, "a quoted value keeps its meaning");
     }
 }

@@ -5,6 +5,10 @@
 //! for example if it is compressed or names an unknown task hub.
 
 use bytes::Bytes;
+use durahub_api::{Api, SdkHabits, TOO_LARGE, UNREADABLE};
+use durahub_base::admission::throttle::{CompletionMessage, RequestReservation};
+use durahub_base::auth::CallRule;
+use durahub_engine::HubId;
 use durahub_proto::wire;
 use futures::stream;
 use http_body::Frame;
@@ -16,10 +20,6 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
 use super::unreadable::{Completion, IdFields};
-use crate::admission::throttle::{CompletionMessage, RequestReservation};
-use crate::api::{Api, SdkHabits, TOO_LARGE, UNREADABLE};
-use crate::auth::CallRule;
-use crate::engine::HubId;
 
 /// A gRPC message without fields: the compression flag and the length are 0.
 const EMPTY_MESSAGE: &[u8] = &[0; 5];

@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 
 use axum::routing::{MethodRouter, any};
 use bytes::BufMut as _;
+use durahub_api::{Api, OutgoingItem};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use prost::Message;
@@ -13,7 +14,6 @@ use tonic::{Request, Status};
 use tonic_prost::ProstDecoder;
 
 use super::RpcResult;
-use crate::api::{Api, OutgoingItem};
 
 pub(super) type Messages<M> = BoxStream<'static, Result<M, Status>>;
 

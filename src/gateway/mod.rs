@@ -32,16 +32,15 @@ mod worker_names;
 
 use std::time::Duration;
 
+use durahub_api::Api;
+use durahub_api::instances::keyed_requests::IdempotencyKey;
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_base::auth::DEFAULT_HUB;
+use durahub_engine::HubId;
+use durahub_engine::command::RequestKey;
 use durahub_proto::{CALL_KEY_HEADER, KEY_HEADER, KEY_SECONDS_HEADER, RECEIVE_BYTES_HEADER};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
-
-use crate::admission::throttle::RequestReservation;
-use crate::api::Api;
-use crate::api::instances::keyed_requests::IdempotencyKey;
-use crate::auth::DEFAULT_HUB;
-use crate::engine::HubId;
-use crate::engine::command::RequestKey;
 
 pub(crate) use operators::{ChangePolicy, OperatorRequests};
 pub(crate) use server::{CallGuards, serve};

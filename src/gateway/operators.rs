@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
+use durahub_base::auth::{AuditSubject, Requirement, rpc};
+use durahub_base::tls::ConnectionInfo;
 use durahub_cluster::admin::{AdminAuthorizer, AdminGrpcService, AdminService};
 use durahub_proto::peer::admin_server::AdminServer;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
 use super::is_forwarded;
-use crate::auth::{AuditSubject, Requirement, rpc};
-use crate::tls::ConnectionInfo;
 
 /// Executes the requests of operators that arrive at the gRPC port.
 pub(crate) struct OperatorRequests {

@@ -2,6 +2,14 @@
 
 use std::sync::Arc;
 
+use durahub_api::Api;
+use durahub_api::actions::FamilyOptions;
+use durahub_api::endings::waivers::Waiver;
+use durahub_api::hubs::hub_file::NewSchedules;
+use durahub_api::model::{HubView, excerpt};
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_base::auth::Identity;
+use durahub_http::RestForwarder;
 use durahub_proto::own;
 use durahub_proto::own::handler_service_server::HandlerService;
 use durahub_proto::own::repair_service_server::RepairService;
@@ -12,14 +20,6 @@ use tonic::{Request, Response, Status};
 
 use super::sidecar::audit_subject;
 use super::{RpcResult, hub_name, resolve_hub};
-use crate::admission::throttle::RequestReservation;
-use crate::api::Api;
-use crate::api::actions::FamilyOptions;
-use crate::api::endings::waivers::Waiver;
-use crate::api::hubs::hub_file::NewSchedules;
-use crate::api::model::{HubView, excerpt};
-use crate::auth::Identity;
-use crate::http::RestForwarder;
 
 #[derive(Clone)]
 pub(super) struct OwnServices {

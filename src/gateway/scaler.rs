@@ -12,6 +12,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_api::{Api, HubBacklog, stopping_status};
+use durahub_base::auth::{AuditSubject, Identity};
+use durahub_engine::HubId;
 use durahub_proto::ErrorReason;
 use durahub_proto::scaler::external_scaler_server::ExternalScaler;
 use durahub_proto::scaler::{
@@ -22,9 +25,6 @@ use futures::Stream;
 use tonic::{Extensions, Request, Response, Status};
 
 use super::RpcResult;
-use crate::api::{Api, HubBacklog, stopping_status};
-use crate::auth::{AuditSubject, Identity};
-use crate::engine::HubId;
 
 /// Keys in the metadata of a KEDA trigger.
 const TASK_HUB: &str = "taskhubName";

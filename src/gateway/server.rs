@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use durahub_base::admission::throttle::{self, Throttle};
+use durahub_base::auth::Authorizer;
+use durahub_base::telemetry::health::{Health, Phase};
+use durahub_base::telemetry::rejections::RejectedClients;
+use durahub_base::tls::{Connection, IncomingConnections};
 use futures::{FutureExt as _, StreamExt as _};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -25,11 +30,6 @@ use tonic_health::server::HealthReporter;
 use super::joined_frames::JoinedFrames;
 use super::layers::{GuardedConnection, GuardedRoutes};
 use super::services::Services;
-use crate::admission::throttle::{self, Throttle};
-use crate::auth::Authorizer;
-use crate::telemetry::health::{Health, Phase};
-use crate::telemetry::rejections::RejectedClients;
-use crate::tls::{Connection, IncomingConnections};
 
 /// Interval between two HTTP/2 pings to an idle client.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,6 +7,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use durahub_api::Api;
+use durahub_base::auth::CallRule;
+use durahub_base::auth::call_authorization::hub;
+use durahub_base::telemetry::health::Health;
+use durahub_engine::HubId;
+use durahub_http::RestForwarder;
 use durahub_proto::own::handler_service_server::HandlerServiceServer;
 use durahub_proto::own::repair_service_server::RepairServiceServer;
 use durahub_proto::own::rest_service_server::RestServiceServer;
@@ -23,12 +29,6 @@ use super::own_services::OwnServices;
 use super::scaler::ScalerService;
 use super::sidecar::{SidecarService, stream_history};
 use super::{encoded_streams, work_items};
-use crate::api::Api;
-use crate::auth::CallRule;
-use crate::auth::call_authorization::hub;
-use crate::engine::HubId;
-use crate::http::RestForwarder;
-use crate::telemetry::health::Health;
 
 /// Maximum time for which a call waits while the node starts.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -126,8 +126,8 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::auth::rpc;
     use crate::wait::within;
+    use durahub_base::auth::rpc;
 
     #[tokio::test]
     async fn call_waits_for_a_normal_start_and_fails_at_once_if_other_nodes_are_missing() {

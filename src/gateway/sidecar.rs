@@ -1,6 +1,8 @@
 //! `TaskHubSidecarService`, the gRPC service of the SDKs. Each method finds the task hub of the call and calls a method
 //! of [`Api`].
 
+use durahub_api::{Api, WaitCondition, WorkKind, call_spans};
+use durahub_base::auth::AuditSubject;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
 use durahub_proto::{ErrorReason, wire};
 use futures::StreamExt as _;
@@ -13,8 +15,6 @@ use super::encoded_streams::Messages;
 use super::{
     RpcResult, call_key, empty_response, hub_name, idempotency_key, open_call, resolve_hub,
 };
-use crate::api::{Api, WaitCondition, WorkKind, call_spans};
-use crate::auth::AuditSubject;
 
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
 pub(super) struct SidecarService(pub(super) Api);

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use durahub_api::{Api, NodeStopping, OutgoingItem, StreamRequest, WorkerInfo};
+use durahub_base::auth::{Identity, StreamAccess};
+use durahub_base::tls::ConnectionInfo;
 use durahub_proto::{ErrorReason, wire};
 use futures::future::OptionFuture;
 use futures::stream::poll_fn;
@@ -12,9 +15,6 @@ use tonic::{Code, Request, Response, Status};
 
 use super::encoded_streams::Messages;
 use super::{RpcResult, is_forwarded, resolve_hub, worker_names};
-use crate::api::{Api, NodeStopping, OutgoingItem, StreamRequest, WorkerInfo};
-use crate::auth::{Identity, StreamAccess};
-use crate::tls::ConnectionInfo;
 
 /// Delay before the server refuses a worker stream, if it has already refused one on the same connection.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);

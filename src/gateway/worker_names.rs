@@ -3,15 +3,14 @@
 //! `durahub-names: orchestrations=order; activities=charge,refund` accepts these three names in every version, and no entity.
 //! With `unknown=accept`, the worker also gets the names that no worker has stated (R10.17).
 
+use durahub_base::input::choice;
+use durahub_engine::read::excerpt;
 use durahub_proto::wire::{
     ActivityFilter, EntityFilter, GetWorkItemsRequest, OrchestrationFilter, WorkItemFilters,
 };
 use percent_encoding::percent_decode_str;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-
-use crate::engine::read::excerpt;
-use crate::input::choice;
 
 const HEADER: &str = "durahub-names";
 const KEYS: [&str; 4] = ["orchestrations", "activities", "entities", "unknown"];

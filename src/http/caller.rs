@@ -9,6 +9,13 @@ use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue, header};
 use bytes::Bytes;
+use durahub_api::Call;
+use durahub_api::changes::{Actor, Done, Operation};
+use durahub_api::model::{Cluster, HubView, TaskHub};
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_base::auth::call_authorization::{AuditLine, credentials};
+use durahub_base::auth::{Identity, rule_named};
+use durahub_base::tls::ConnectionInfo;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -16,21 +23,14 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
 use super::{Backend, HttpState, cookies};
-use crate::admission::throttle::RequestReservation;
-use crate::api::Call;
-use crate::api::changes::{Actor, Done, Operation};
-use crate::api::model::{Cluster, HubView, TaskHub};
-use crate::auth::call_authorization::{AuditLine, credentials};
-use crate::auth::{Identity, rule_named};
-use crate::tls::ConnectionInfo;
 
 /// An authenticated caller, for the time of one request.
-pub(super) struct Caller {
-    pub(super) port: Arc<HttpState>,
-    pub(super) backend: Arc<Backend>,
-    pub(super) identity: Arc<Identity>,
+pub(crate) struct Caller {
+    pub(crate) port: Arc<HttpState>,
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) identity: Arc<Identity>,
     /// Whether the credentials come from the login cookie.
-    pub(super) has_cookie: bool,
+    pub(crate) has_cookie: bool,
     /// The header `Authorization`, or the same value from the cookie.
     authorization: Option<HeaderValue>,
     connection: ConnectionInfo,
@@ -43,7 +43,7 @@ pub(super) struct Caller {
 
 impl Caller {
     /// Finds the identity by the header `Authorization`, the client certificate or the cookie, in this order.
-    pub(super) async fn identify(port: &Arc<HttpState>, request: &Parts) -> Result<Caller, Status> {
+    pub(crate) async fn identify(port: &Arc<HttpState>, request: &Parts) -> Result<Caller, Status> {
         let mut credentials = credentials(request);
         let needs_cookie = !request.headers.contains_key(header::AUTHORIZATION)
             && port.authorizer.identify(&credentials).is_err();
@@ -76,17 +76,17 @@ impl Caller {
     }
 
     /// Whether the request has come through the gRPC port.
-    pub(super) fn is_forwarded(&self) -> bool {
+    pub(crate) fn is_forwarded(&self) -> bool {
         self.forwarded.is_some()
     }
 
     /// Whether the caller may make a call. Pages use this function to hide actions.
-    pub(super) fn may(&self, call: Call, hub: &str) -> bool {
+    pub(crate) fn may(&self, call: Call, hub: &str) -> bool {
         rule_named(call.name()).is_some_and(|rule| self.identity.is_allowed(rule, hub))
     }
 
     /// Checks the role of the caller. The audit line of a change is written when the result is dropped.
-    pub(super) fn authorize(&self, call: Call, hub: &str) -> Result<AuditLine<'_>, Status> {
+    pub(crate) fn authorize(&self, call: Call, hub: &str) -> Result<AuditLine<'_>, Status> {
         self.port.authorizer.authorize_request(
             &self.identity,
             rule_named(call.name()),
@@ -96,32 +96,32 @@ impl Caller {
     }
 
     /// Counts the request towards the limits of its connection and its task hub.
-    pub(super) fn count_call(&self, hub: &str) -> Result<(), Status> {
+    pub(crate) fn count_call(&self, hub: &str) -> Result<(), Status> {
         let guards = self.port.throttle.begin_http_call(hub, &self.connection)?;
         self.reservations.lock().push(Box::new(guards));
         Ok(())
     }
 
     /// Checks the role for a read, and counts it.
-    pub(super) fn begin_read(&self, call: Call, hub: &str) -> Result<(), Status> {
+    pub(crate) fn begin_read(&self, call: Call, hub: &str) -> Result<(), Status> {
         // The role viewer applies only at the HTTP port.
         self.authorize(if self.is_forwarded() { Call::GetInstance } else { call }, hub)?;
         self.count_call(hub)
     }
 
     /// Opens a task hub for a read.
-    pub(super) async fn open(&self, call: Call, hub: &str) -> Result<HubView, Status> {
+    pub(crate) async fn open(&self, call: Call, hub: &str) -> Result<HubView, Status> {
         self.begin_read(call, hub)?;
         self.view(hub).await
     }
 
     /// Opens a task hub for a request that was already authorized and counted.
-    pub(super) async fn view(&self, hub: &str) -> Result<HubView, Status> {
+    pub(crate) async fn view(&self, hub: &str) -> Result<HubView, Status> {
         self.backend.api.view(hub, self.identity.may_read(hub)).await
     }
 
     /// Makes a change if the caller may make it. `hub` is empty for a change of the cluster.
-    pub(super) async fn apply<O: Operation>(
+    pub(crate) async fn apply<O: Operation>(
         &self,
         operation: O,
         hub: &str,
@@ -142,7 +142,7 @@ impl Caller {
     }
 
     /// Runs a wait in a task hub. It ends with an error if the caller loses its token, its key or its role meanwhile.
-    pub(super) async fn while_allowed<T>(
+    pub(crate) async fn while_allowed<T>(
         &self,
         hub: &str,
         wait: BoxFuture<'_, T>,
@@ -164,7 +164,7 @@ impl Caller {
     }
 
     /// Returns the task hubs that the caller may view. At the gRPC port, any role is enough.
-    pub(super) fn hubs(&self) -> Vec<TaskHub> {
+    pub(crate) fn hubs(&self) -> Vec<TaskHub> {
         let mut hubs = self.backend.api.known_hubs();
         hubs.retain(|hub| match self.is_forwarded() {
             true => self.identity.has_role_in(&hub.name),
@@ -173,21 +173,21 @@ impl Caller {
         hubs
     }
 
-    pub(super) async fn cluster(&self) -> Result<Cluster, Status> {
+    pub(crate) async fn cluster(&self) -> Result<Cluster, Status> {
         self.authorize(Call::Status, "")?;
         self.count_call("")?;
         self.backend.cluster.status().await
     }
 
     /// Fails if the connection of the caller may not change the cluster.
-    pub(super) fn check_operator_connection(&self) -> Result<(), Status> {
+    pub(crate) fn check_operator_connection(&self) -> Result<(), Status> {
         let mut extensions = Extensions::new();
         extensions.insert(self.connection.clone());
         self.backend.cluster.check_connection(&extensions)
     }
 
     /// Reads the body of the request when the node has memory for it.
-    pub(super) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
+    pub(crate) async fn read_body(&self, body: Body) -> Result<Bytes, Status> {
         if self.is_forwarded() {
             let bytes = axum::body::to_bytes(body, usize::MAX).await;
             return bytes.map_err(|error| Status::internal(error.to_string()));

@@ -16,7 +16,7 @@ const TOKEN_PARTS: [&str; 5] = ["durahub", "durahub-2", "durahub-3", "durahub-4"
 const HOST_PREFIX: &str = "__Host-";
 
 /// Returns the value of a cookie, preferably from the cookie with [`HOST_PREFIX`].
-pub(super) fn get(headers: &HeaderMap, name: &str) -> Option<String> {
+pub(crate) fn get(headers: &HeaderMap, name: &str) -> Option<String> {
     find(headers, &format!("{HOST_PREFIX}{name}")).or_else(|| find(headers, name))
 }
 
@@ -35,7 +35,7 @@ fn all(headers: &HeaderMap) -> impl Iterator<Item = Cookie<'_>> {
 
 /// Removes the cookies without [`HOST_PREFIX`] from a request over HTTPS. Another host of the domain can set such a
 /// cookie, and could log a visitor in with the attacker's token.
-pub(super) fn remove_unprefixed(headers: &mut HeaderMap) {
+pub(crate) fn remove_unprefixed(headers: &mut HeaderMap) {
     let kept = all(headers).filter(|cookie| cookie.name().starts_with(HOST_PREFIX));
     let kept: Vec<_> =
         kept.filter_map(|cookie| HeaderValue::from_str(&cookie.to_string()).ok()).collect();
@@ -45,7 +45,7 @@ pub(super) fn remove_unprefixed(headers: &mut HeaderMap) {
 
 /// Adds a cookie to a response. The empty value deletes the cookie. Without `seconds`, the cookie ends with the
 /// browser.
-pub(super) fn set(
+pub(crate) fn set(
     headers: &mut HeaderMap,
     name: &str,
     value: &str,
@@ -70,7 +70,7 @@ pub(super) fn set(
 }
 
 /// Returns the token of the login.
-pub(super) fn token(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn token(headers: &HeaderMap) -> Option<String> {
     // All parts must have the same prefix. Otherwise another host of the domain could append text to the token.
     let join = |prefix: &str| -> String {
         TOKEN_PARTS.iter().map_while(|name| find(headers, &format!("{prefix}{name}"))).collect()
@@ -79,7 +79,7 @@ pub(super) fn token(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Returns the headers that store a token. The empty token logs the browser out.
-pub(super) fn store_token(token: &str, seconds: Option<i64>, is_https: bool) -> HeaderMap {
+pub(crate) fn store_token(token: &str, seconds: Option<i64>, is_https: bool) -> HeaderMap {
     let (mut headers, mut parts) = (HeaderMap::new(), token.as_bytes().chunks(PART_BYTES));
     for name in TOKEN_PARTS {
         set(

@@ -3,12 +3,11 @@
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::model::{HubView, Instance, InstancePage, Time};
+use durahub_base::input::choice::one_of;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tonic::Status;
-
-use crate::api::model::{HubView, Instance, InstancePage, Time};
-use crate::input::choice::one_of;
 
 const PAGE_ROWS: usize = 500;
 
@@ -16,7 +15,7 @@ const PAGE_ROWS: usize = 500;
 const CSV_HEAD: &str = "\u{feff}instanceId,name,version,status,createdAt,completedAt,parentInstanceId,errorType,errorMessage,customStatus,tags,endCause,endReason,retryingStep,retryingErrorType,retryingErrorMessage\r\n";
 
 /// If a later page cannot be read, the connection breaks, so that an incomplete file does not look complete.
-pub(super) async fn respond(hub: HubView, query: &str, format: &str) -> Result<Response, Status> {
+pub(crate) async fn respond(hub: HubView, query: &str, format: &str) -> Result<Response, Status> {
     let format = one_of(if format.is_empty() { "json" } else { format }, &["csv", "json"], |it| it);
     let format = format.map_err(|remedy| Status::invalid_argument(format!("format: {remedy}")))?;
     let (is_csv, disposition) =

@@ -8,11 +8,11 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use durahub_base::tls::ConnectionInfo;
 use tonic::Status;
 
 use super::rest::{Problem, Warnings};
 use super::{HttpState, cookies};
-use crate::tls::ConnectionInfo;
 
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                               connect-src 'self'; form-action 'self'; base-uri 'none'";
@@ -20,7 +20,7 @@ const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src '
 /// Refuses forged requests, audits failed logins, and adds the security headers to every response.
 ///
 /// It also adds the warnings of the REST API, because a layer of their own would cost each waiting request 2 KiB.
-pub(super) async fn protect(
+pub(crate) async fn protect(
     State(port): State<Arc<HttpState>>,
     mut request: Request,
     next: Next,
@@ -76,7 +76,7 @@ pub(super) async fn protect(
 }
 
 /// Returns a header as text. A header with invalid characters counts as empty.
-pub(super) fn text_of(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
+pub(crate) fn text_of(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 

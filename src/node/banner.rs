@@ -4,8 +4,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::input::shell::Syntax;
-use crate::telemetry::FAST_BUILD_COMMAND;
+use durahub_base::input::shell::Syntax;
+use durahub_base::telemetry::FAST_BUILD_COMMAND;
 
 /// Values that the startup banner shows.
 #[derive(Clone, Debug)]

@@ -5,11 +5,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use durahub_base::clock;
+use durahub_base::telemetry::metrics::CERTIFICATE_EXPIRY;
 use metrics::gauge;
 
-use crate::clock;
 use crate::node::security::{PortTls, Security};
-use crate::telemetry::metrics::CERTIFICATE_EXPIRY;
 
 /// Seconds of a day.
 const DAY: u64 = 24 * 3600;

@@ -9,9 +9,8 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use durahub_base::platform::ReloadSignal;
 use tokio::time::{Instant, MissedTickBehavior};
-
-use crate::platform::ReloadSignal;
 
 /// Interval between two checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,9 +3,22 @@
 use std::sync::Arc;
 
 use axum::Extension;
+use durahub_api::PortState;
+use durahub_api::model::ClusterView;
+use durahub_backup::repartition;
+use durahub_base::admission::pressure::{Capacity, Pressure, ResourceKind};
+use durahub_base::admission::throttle::Throttle;
+use durahub_base::auth::Authorizer;
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::health::Health;
+use durahub_base::telemetry::spans::SpanRecorder;
+use durahub_base::tls::ConnectionInfo;
 use durahub_cluster::Options;
 use durahub_cluster::backup::SnapshotBody;
 use durahub_cluster::backup::restore::{Restore, RestorePoint};
+use durahub_http::{Backend, HttpState, RestForwarder};
+use durahub_runtime::leader::EffectRouter;
+use durahub_runtime::partition::state_machine::{EngineStateMachine, Node};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -13,21 +26,8 @@ use super::running::drain;
 use super::scheduler::{Scheduler, SchedulerInputs};
 use super::settings::{configure_pressure, throttle_settings};
 use super::{TaskHubs, node_settings};
-use crate::admission::pressure::{Capacity, Pressure, ResourceKind};
-use crate::admission::throttle::Throttle;
-use crate::api::PortState;
-use crate::api::model::ClusterView;
-use crate::auth::Authorizer;
-use crate::backup::repartition;
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::gateway::{self, ChangePolicy};
-use crate::http::{Backend, HttpState, RestForwarder};
-use crate::leader::EffectRouter;
-use crate::partition::state_machine::{EngineStateMachine, Node};
-use crate::telemetry::health::Health;
-use crate::telemetry::spans::SpanRecorder;
-use crate::tls::ConnectionInfo;
 
 /// A running node without ports, authorization and request limits.
 pub struct InProcessNode {

@@ -12,9 +12,8 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use anyhow::anyhow;
+use durahub_base::platform::{FORBIDDEN_PORTS, REUSES_ADDRESSES, port_owner_command};
 use tokio::net::{TcpListener, TcpSocket};
-
-use crate::platform::{FORBIDDEN_PORTS, REUSES_ADDRESSES, port_owner_command};
 
 /// Maximum number of connections to a port that wait until the server accepts them.
 const BACKLOG: u32 = 1024;

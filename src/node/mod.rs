@@ -30,6 +30,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use durahub_backup::Location;
+use durahub_base::admission::pressure::Pressure;
+use durahub_base::clock::Clock;
 use durahub_cluster::NodeConfig;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -38,10 +41,10 @@ use tokio::sync::oneshot;
 use self::file_watcher::WatchedFiles;
 use self::settings::cluster_settings;
 use self::task_hubs::TaskHubs;
-use crate::admission::pressure::Pressure;
-use crate::backup::Location;
-use crate::clock::Clock;
 use crate::config::{Config, ConfigErrors};
+
+/// The commit from which this program was built. Empty if the build did not know it.
+pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");
 
 /// Pause between two checks whether all workers are done, and between two attempts to create a task hub.
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
@@ -144,7 +147,7 @@ fn node_settings(
     let clock = clock.clone();
     let stamp = Arc::new(move || (clock.now(), clock.entropy()));
     let mut settings = cluster_settings(config, peer, stamp);
-    settings.options.commit = crate::telemetry::COMMIT.to_owned();
+    settings.options.commit = COMMIT.to_owned();
     let watermarks = pressure.clone();
     settings.options.kept_free = Arc::new(move |disk_bytes| watermarks.kept_free(disk_bytes));
     let (disk_pressure, pressure) = (pressure.clone(), pressure.clone());

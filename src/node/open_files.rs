@@ -4,9 +4,8 @@
 //! limit up to its hard limit. If connections used all open files, the node could accept no health check, and it could
 //! not open its own files. Therefore each port has its own share, and the shares together are below the limit.
 
+use durahub_base::platform;
 use durahub_cluster::net::MaxConnections;
-
-use crate::platform;
 
 /// File descriptors that are reserved for the database, cold files, snapshots, logs and outgoing connections. At most a
 /// quarter of the process's limit is reserved.

@@ -11,8 +11,9 @@ use std::panic::PanicHookInfo;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use durahub_base::telemetry::logs;
+
 use crate::node::backtraces::program_addresses;
-use crate::telemetry::logs;
 
 /// Time limit for writing the log before the process aborts. It is short, because the other threads continue to run
 /// during this time.

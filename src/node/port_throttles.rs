@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use durahub_base::telemetry::metrics as names;
 use durahub_cluster::net::{ConnectionThrottle, LimitReached, MaxConnections};
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
 
 use crate::config::LimitsConfig;
 use crate::node::open_files::{OpenFiles, Share};
-use crate::telemetry::metrics as names;
 
 /// Minimum time between two log lines about refused connections at the same port.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

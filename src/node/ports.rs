@@ -5,6 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use durahub_api::PortState;
+use durahub_base::admission::throttle::Throttle;
+use durahub_base::auth::oidc::OidcClient;
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::health::Health;
+use durahub_base::telemetry::metrics::Metrics;
+use durahub_base::telemetry::rejections::RejectedClients;
+use durahub_base::tls;
+use durahub_http as http;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -15,16 +24,8 @@ use super::port_throttles::PortThrottles;
 use super::security::Security;
 use super::settings::{http_settings, oidc_settings, throttle_settings};
 use super::{Purpose, readiness, storage_health};
-use crate::admission::throttle::Throttle;
-use crate::api::PortState;
-use crate::auth::oidc::OidcClient;
-use crate::clock::Clock;
 use crate::config::Config;
 use crate::gateway::{self, CallGuards};
-use crate::telemetry::health::Health;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::rejections::RejectedClients;
-use crate::{http, tls};
 
 /// When the node stops, clients have this time to read their last responses. Without this limit, a client that does not
 /// read could prevent the stop.

@@ -11,12 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
+use durahub_base::telemetry::health::{Health, STARTING};
+use durahub_base::telemetry::metrics::PARTITION_UNREACHABLE;
 use durahub_cluster::{GroupId, Reachability};
 use metrics::gauge;
 use tokio::time::Instant;
-
-use crate::telemetry::health::{Health, STARTING};
-use crate::telemetry::metrics::PARTITION_UNREACHABLE;
 
 /// Name of the health check that this module reports.
 pub(crate) const PARTITIONS: &str = "partitions";

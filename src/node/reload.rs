@@ -6,17 +6,17 @@
 use std::future::Future;
 
 use anyhow::Context as _;
+use durahub_base::admission::pressure::Pressure;
+use durahub_base::admission::throttle::Throttle;
+use durahub_base::telemetry::logs;
+use durahub_runtime::policy::PolicyHandle;
 
-use crate::admission::pressure::Pressure;
-use crate::admission::throttle::Throttle;
 use crate::config::Config;
 use crate::node::file_watcher::{self, ReloadCause};
 use crate::node::port_throttles::PortThrottles;
 use crate::node::security::Security;
 use crate::node::settings::{configure_pressure, instance_policy, throttle_settings};
 use crate::node::{ConfigSource, certificate_expiry};
-use crate::policy::PolicyHandle;
-use crate::telemetry::logs;
 
 /// Reads changed files and applies them to the modules of a running node.
 pub(crate) struct Reloader {
@@ -119,9 +119,9 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::clock::Clock;
     use crate::config::RetentionConfig;
     use crate::node::open_files::OpenFiles;
+    use durahub_base::clock::Clock;
 
     /// This test does not start logging, so the log level cannot be set. In this case, the other settings must not
     /// change either.

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use durahub_backup::{Choice, Location, RestoreOptions, format_millis};
+use durahub_base::clock;
+use durahub_base::input::time;
 use durahub_cluster::NodeIdentity;
 use durahub_cluster::node::data_dir::has_node;
 
 use super::settings::cluster_settings;
-use crate::backup::{Choice, Location, RestoreOptions, format_millis};
-use crate::clock;
 use crate::config::Config;
-use crate::input::time;
 
 /// Finds the state that a node must restore.
 pub(crate) async fn find_backup(

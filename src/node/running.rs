@@ -10,7 +10,10 @@
 
 use std::time::Duration;
 
+use durahub_base::telemetry::spans::ExporterHandle;
 use durahub_cluster::transport::PeerServer;
+use durahub_runtime::dispatch::Dispatch;
+use durahub_runtime::partition::state_machine::Node;
 use futures::FutureExt as _;
 use tokio::task::JoinSet;
 
@@ -19,9 +22,6 @@ use super::security::Security;
 use super::shutdown::begin_step;
 use super::{CHECK_PAUSE, Shutdown};
 use crate::config::Config;
-use crate::dispatch::Dispatch;
-use crate::partition::state_machine::Node;
-use crate::telemetry::spans::ExporterHandle;
 
 /// Time limit for the transfer of partition leadership to other nodes when the node stops.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);

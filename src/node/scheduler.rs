@@ -3,24 +3,24 @@
 
 use std::sync::Arc;
 
+use durahub_api::{Api, PortState};
+use durahub_base::admission::pressure::{Level, Pressure};
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::spans::SpanRecorder;
 use durahub_cluster::GroupId;
+use durahub_engine as engine;
+use durahub_runtime::dispatch::Dispatch;
+use durahub_runtime::dispatch::dispatcher::Dispatcher;
+use durahub_runtime::leader::retention::{PurgeSummary, RetentionTask};
+use durahub_runtime::leader::{EffectRouter, end_rules, hub_deletion, wrong_clock};
+use durahub_runtime::partition::Partitions;
+use durahub_runtime::partition::state_machine::{EngineView, Node, Partition};
+use durahub_runtime::policy::PolicyHandle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::settings::{api_settings, dispatch_settings, instance_policy};
-use crate::admission::pressure::{Level, Pressure};
-use crate::api::{Api, PortState};
-use crate::clock::Clock;
 use crate::config::Config;
-use crate::dispatch::Dispatch;
-use crate::dispatch::dispatcher::Dispatcher;
-use crate::engine;
-use crate::leader::retention::{PurgeSummary, RetentionTask};
-use crate::leader::{EffectRouter, end_rules, hub_deletion, wrong_clock};
-use crate::partition::Partitions;
-use crate::partition::state_machine::{EngineView, Node, Partition};
-use crate::policy::PolicyHandle;
-use crate::telemetry::spans::SpanRecorder;
 
 /// Everything that [`Scheduler::start`] needs besides the configuration and the node.
 pub(super) struct SchedulerInputs {

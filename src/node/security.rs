@@ -6,25 +6,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use durahub_base::auth::{
+    AuditLog, AuthSettings, Authorizer, Credentials, Denial, IssuersFile, JwtSettings, KeySource,
+    SessionSettings, SetupError, Unauthenticated,
+};
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::spans::read_headers;
+use durahub_base::tls::{
+    ClientFiles, ClientTls, HTTP1, HTTP2, PeerFiles, PeerTls, PlaintextPolicy, ServerFiles,
+    ServerTls,
+};
 use durahub_cluster::admin::AdminAuthorizer;
 use durahub_cluster::peer::certificate::PeerInfo;
 use durahub_cluster::transport::{PeerSecurity, Unencrypted};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 
-use crate::auth::{
-    AuditLog, AuthSettings, Authorizer, Credentials, Denial, IssuersFile, JwtSettings, KeySource,
-    SessionSettings, SetupError, Unauthenticated,
-};
-use crate::clock::Clock;
 use crate::config::{AuthConfig, AuthMode, Config, PEER_CHOICES};
 use crate::node::banner::PortSecurity;
 use crate::node::file_watcher::WatchedFiles;
-use crate::telemetry::spans::read_headers;
-use crate::tls::{
-    ClientFiles, ClientTls, HTTP1, HTTP2, PeerFiles, PeerTls, PlaintextPolicy, ServerFiles,
-    ServerTls,
-};
 
 /// TLS, authentication and the audit log of a node. Clones share the same state.
 #[derive(Clone)]

@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use durahub_api::{ApiSettings, FRAMING_BYTES};
+use durahub_base::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
+use durahub_base::admission::throttle::{CallThrottle, ThrottleSettings};
+use durahub_base::auth::oidc::OidcSettings;
+use durahub_base::telemetry::spans::{SpanRecorder, SpanSettings};
 use durahub_cluster::{NodeConfig, StampSource, Storage};
+use durahub_engine as engine;
+use durahub_http::HttpSettings;
+use durahub_runtime::dispatch::{DispatchSettings, LeaseTimes};
+use durahub_runtime::policy::{InstancePolicy, MessageSizes, PolicyHandle, Retention};
 
-use crate::admission::pressure::{self, Pressure, ResourceKind, Watermarks};
-use crate::admission::throttle::{CallThrottle, ThrottleSettings};
-use crate::api::{ApiSettings, FRAMING_BYTES};
-use crate::auth::oidc::OidcSettings;
 use crate::config::{Config, LimitsConfig, OnNondeterminism, PEER_CHOICES};
-use crate::dispatch::{DispatchSettings, LeaseTimes};
-use crate::engine;
-use crate::http::HttpSettings;
-use crate::policy::{InstancePolicy, MessageSizes, PolicyHandle, Retention};
-use crate::telemetry::spans::{SpanRecorder, SpanSettings};
 
 /// The cache for long histories gets this fraction of the memory budget.
 const HISTORY_DIVISOR: u64 = 16;
@@ -126,7 +126,7 @@ pub(crate) fn instance_policy(config: &Config, message_bytes: usize) -> Instance
         instance_id_length: limits.max_instance_id_length,
         max_deliveries: limits.max_deliveries,
         holds_nondeterminism: config.on_nondeterminism == OnNondeterminism::Hold,
-        keys: crate::policy::KeyPolicy {
+        keys: durahub_runtime::policy::KeyPolicy {
             lifetime: retention.idempotency_keys,
             count: limits.max_idempotency_keys.into(),
             bytes: limits.max_idempotency_bytes.0 as u64,

@@ -6,10 +6,9 @@
 use std::io;
 use std::time::Duration;
 
+use durahub_base::platform::StopSignals;
+use durahub_base::telemetry::logs;
 use parking_lot::Mutex;
-
-use crate::platform::StopSignals;
-use crate::telemetry::logs;
 
 /// The time that a stop may take beyond `limits.drain_timeout`. Its other waits have 20 seconds, and the Helm chart kills a
 /// node after 25.

@@ -9,10 +9,23 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use durahub_api::model::ClusterView;
+use durahub_backup::{self as backup, Archiver, BackupSchedule, Location, PublicKeys};
+use durahub_base::admission::pressure::{Level, Pressure, ResourceKind, ResourceMonitor};
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::metrics::{self as names, Metrics};
+use durahub_base::telemetry::rejections::RejectedClients;
+use durahub_base::telemetry::spans::{ExporterHandle, SpanRecorder};
+use durahub_base::telemetry::{IS_SLOW_BUILD, logs};
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
 use durahub_cluster::transport::{GrpcTransport, PeerServer};
 use durahub_cluster::{FaultHook, GroupId, NodeConfig};
+use durahub_http as http;
 use durahub_proto::peer::{NodeCondition, ResourceUse};
+use durahub_runtime::dispatch::Dispatch;
+use durahub_runtime::leader::retention::PurgeSummary;
+use durahub_runtime::leader::{EffectRouter, indexing};
+use durahub_runtime::partition::state_machine::{EngineStateMachine, Node};
 use futures::FutureExt as _;
 use metrics::{counter, gauge};
 use tokio::task::JoinSet;
@@ -30,21 +43,8 @@ use super::{
     ConfigSource, Purpose, Shutdown, certificate_expiry, node_settings, open_backup_location,
     readiness, restore, storage_health,
 };
-use crate::admission::pressure::{Level, Pressure, ResourceKind, ResourceMonitor};
-use crate::api::model::ClusterView;
-use crate::backup::{self, Archiver, BackupSchedule, Location, PublicKeys};
-use crate::clock::Clock;
 use crate::config::Config;
-use crate::dispatch::Dispatch;
 use crate::gateway::{ChangePolicy, OperatorRequests};
-use crate::http;
-use crate::leader::retention::PurgeSummary;
-use crate::leader::{EffectRouter, indexing};
-use crate::partition::state_machine::{EngineStateMachine, Node};
-use crate::telemetry::metrics::{self as names, Metrics};
-use crate::telemetry::rejections::RejectedClients;
-use crate::telemetry::spans::{ExporterHandle, SpanRecorder};
-use crate::telemetry::{IS_SLOW_BUILD, logs};
 
 /// Returns `None` if the node was told to stop before it became ready.
 pub(super) async fn start(
@@ -61,7 +61,7 @@ pub(super) async fn start(
     let is_for_tests = config.ephemeral && config.join.is_empty();
     let scheduler_clock = if is_for_tests { Clock::movable() } else { clock.clone() };
     let security = Security::start(config, &clock).await?;
-    let metrics = Metrics::install()?;
+    let metrics = Metrics::install(super::COMMIT)?;
     durahub_cluster::metrics::describe();
     certificate_expiry::report(&security.tls);
     let ports = ports.serve(&purpose, config, &security, metrics.clone(), &clock);

@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use durahub_base::admission::pressure::{Pressure, ResourceKind};
+use durahub_base::telemetry::health::Health;
 use durahub_cluster::CheckProgress;
 use durahub_cluster::node::data_dir::has_node;
 use tokio::time::{Instant, sleep};
 
-use crate::admission::pressure::{Pressure, ResourceKind};
 use crate::config::Config;
-use crate::telemetry::health::Health;
 
 /// Name of the health check that this module reports.
 pub(super) const STORAGE: &str = "storage";
@@ -89,8 +89,8 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::admission::pressure::Capacity;
-    use crate::telemetry::health::Phase;
+    use durahub_base::admission::pressure::Capacity;
+    use durahub_base::telemetry::health::Phase;
 
     #[tokio::test]
     async fn a_node_warns_about_its_data_and_stays_ready() {

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
+use durahub_api::Api;
+use durahub_api::hubs::hub_file::{NewSchedules, task_hub_in};
+use durahub_base::input::file;
 use durahub_proto::own;
 use tonic::{Code, Status};
 
 use super::CHECK_PAUSE;
-use crate::api::Api;
-use crate::api::hubs::hub_file::{NewSchedules, task_hub_in};
 use crate::config::Config;
-use crate::input::file;
 
 pub(super) struct TaskHubs {
     /// The task hub of the file comes first, because test kits take the first one of the banner.

@@ -50,7 +50,7 @@ fn tests_turn_on_no_further_feature_of_the_servers_dependencies() {
 #[test]
 fn flag_of_ci_turns_on_the_slow_tests() {
     let features = packages(tree(&[]).env("RUSTFLAGS", "--cfg one_test_build"));
-    for name in ["durahub v", "durahub-cluster v", "durahub-engine v"] {
+    for name in ["durahub v", "durahub-cluster v", "durahub-engine v", "durahub-runtime v"] {
         let package = features.iter().find(|it| it.starts_with(name)).unwrap();
         assert!(package.contains("slow-tests"), "{package}");
     }

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use durahub::telemetry::metrics::{METRICS, MetricKind};
+use durahub_base::telemetry::metrics::{METRICS, MetricKind};
 use harness::project;
 use harness::wait::output;
 use serde_json::{Map, Value, json};

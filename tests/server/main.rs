@@ -6,7 +6,6 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
-mod architecture;
 mod builds;
 mod commands;
 mod contract;
@@ -19,6 +18,7 @@ mod extremes;
 mod generated;
 mod habits;
 mod harness_checks;
+mod house_rules;
 mod links;
 mod logs;
 mod manual;

@@ -73,7 +73,7 @@ fn add_command_line(entries: &mut Entries) {
 }
 
 fn add_metrics_and_calls(entries: &mut Entries) {
-    for table in ["src/telemetry/metrics.rs", "cluster/src/metrics.rs"] {
+    for table in ["src/base/telemetry/metrics.rs", "cluster/src/metrics.rs"] {
         let source = fs::read_to_string(project(table)).unwrap();
         let names = source.split("= \"durahub_").skip(1).filter_map(|rest| rest.split('"').next());
         entries.extend(names.map(|name| format!("metric durahub_{name}")));

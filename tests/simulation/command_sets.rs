@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use durahub::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 use durahub_cluster::GroupId;
+use durahub_engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 
 use crate::checks::{eventually, exchange_versions, wait_until_stable};
 use crate::load::Load;

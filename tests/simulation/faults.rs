@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use durahub::admission::pressure::Capacity;
 use durahub::node::in_process::InProcessNode;
+use durahub_base::admission::pressure::Capacity;
 use durahub_cluster::{GroupId, Leadership};
 use tokio::time::{sleep, timeout};
 

@@ -18,7 +18,7 @@ struct SimulationLog {
     is_printed: bool,
 }
 
-/// `filter` selects the printed lines, for example `info` or `info,durahub::dispatch=debug`.
+/// `filter` selects the printed lines, for example `info` or `info,durahub_runtime::dispatch=debug`.
 pub(crate) fn install(filter: Option<String>) {
     let is_printed = filter.is_some();
     let filter = format!("openraft=off,{}", filter.as_deref().unwrap_or("error"));
@@ -53,7 +53,7 @@ impl<S: Subscriber> Layer<S> for SimulationLog {
             eprintln!("{:>6} ms  {process}  {level:<5} {target}: {text}", now());
         }
         // A node reports an almost full disk as an error.
-        let is_expected = target.starts_with("durahub::admission");
+        let is_expected = target.starts_with("durahub_base::admission");
         if level == Level::ERROR && target.starts_with("durahub") && !is_expected {
             report(text);
         }

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use durahub::clock::Clock;
 use durahub::node::in_process::InProcessNode;
+use durahub_base::clock::Clock;
 use durahub_cluster::testing::{SimulatedHost, set_simulated_host};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

@@ -82,7 +82,7 @@ impl NodeRecord {
 /// State of a node in the cluster. The numbers are the same as in `NodeState` of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum MemberState {
+pub(crate) enum MemberState {
     /// A state that this version does not know.
     Unspecified = 0,
     /// An operator has reserved the id, and no node has joined with it yet.

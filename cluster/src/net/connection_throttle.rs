@@ -72,7 +72,7 @@ struct OpenConnection {
 }
 
 /// The slot of one open connection. The connection counts towards the limits until its slot is dropped.
-pub struct ConnectionSlot {
+pub(crate) struct ConnectionSlot {
     throttle: ConnectionThrottle,
     number: u64,
     /// Receives a message when another connection replaces this one. `None` if the port replaces no connections.
@@ -107,7 +107,7 @@ impl ConnectionThrottle {
 
     /// Returns a slot for a new connection from this address. If a limit is reached, the new connection replaces the
     /// oldest one, or the result is `None`.
-    pub fn try_acquire(&self, from: IpAddr) -> Option<ConnectionSlot> {
+    pub(crate) fn try_acquire(&self, from: IpAddr) -> Option<ConnectionSlot> {
         let (slot, reached) = {
             let open = &mut *self.0.open.lock();
             let address = limit_key(from);

@@ -26,8 +26,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-pub use super::identity::{FORMAT, NodeIdentity, has_node};
+pub(crate) use super::identity::FORMAT;
 use super::identity::{IDENTITY, Record, SHARDS_FORMAT, read_record, write_record};
+pub use super::identity::{NodeIdentity, has_node};
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
 use crate::platform;

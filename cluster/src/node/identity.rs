@@ -17,7 +17,7 @@ use crate::transport::PROTOCOL;
 /// Newest format of the data directory that this version can read. A directory gets it when all nodes of the cluster know it.
 ///
 /// Formats 5 to 7, 9 and 10 add no files. But an older version would misread their rows and their log, and must refuse them.
-pub const FORMAT: u32 = 10;
+pub(crate) const FORMAT: u32 = 10;
 
 /// Newest format of the release that has the baseline command set. A node that knows nothing about the other members begins with it,
 /// so that it can still be rolled back.

@@ -25,7 +25,7 @@ mod compaction_requests;
 pub mod data_dir;
 mod formats;
 pub(crate) mod identity;
-pub mod join;
+pub(crate) mod join;
 mod late_damage;
 pub(crate) mod peer_requests;
 mod private_files;

@@ -349,7 +349,7 @@ impl<M: 'static> Partition<M> {
     }
 
     /// Waits until this node has no readable replica of the group any more.
-    pub async fn replica_removed(&self) {
+    pub(crate) async fn replica_removed(&self) {
         loop {
             let lost = self.inner.replica_lost.notified();
             tokio::pin!(lost);

@@ -21,7 +21,7 @@ struct Addresses {
 
 impl AddressBook {
     /// Adds or replaces the addresses (`host:port`) of nodes. Empty addresses are ignored.
-    pub fn extend(&self, addresses: impl IntoIterator<Item = (u64, String)>) {
+    pub(crate) fn extend(&self, addresses: impl IntoIterator<Item = (u64, String)>) {
         self.0
             .write()
             .known

@@ -117,7 +117,7 @@ pub enum PeerError {
 
 impl PeerError {
     /// Returns true if the other node has certainly not received the call.
-    pub fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
 
@@ -203,7 +203,7 @@ fn not_supported(peer: u64) -> PeerError {
 
 /// Transport of a node that is the only member of its cluster.
 #[derive(Debug, Default)]
-pub struct NoPeers;
+pub(crate) struct NoPeers;
 
 impl Transport for NoPeers {
     fn has_peers(&self) -> bool {

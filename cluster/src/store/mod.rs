@@ -273,7 +273,7 @@ fn with_remedy(error: io::Error) -> io::Error {
 pub struct FaultHook(Arc<dyn Fn(&str) + Send + Sync>);
 
 /// Exit code of a process that ended because of a storage fault (`EX_IOERR`).
-pub const FAULT_EXIT_CODE: i32 = 74;
+pub(crate) const FAULT_EXIT_CODE: i32 = 74;
 
 impl FaultHook {
     /// Creates a hook from a function. The function receives one sentence that describes the fault.

@@ -30,7 +30,7 @@ use crate::store::{FaultHook, KeySpace, KeyValueEngine, keys};
 use crate::transport::reassembly::Reassembler;
 
 /// Splits the input into parts. One byte with its length precedes each part.
-pub fn parts(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn parts(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = input.split_first()?;
         let part;

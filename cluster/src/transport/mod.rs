@@ -53,7 +53,7 @@ use link::PeerLink;
 use reassembly::Reassembler;
 
 /// Version of the protocol between nodes that this program uses.
-pub const PROTOCOL: u32 = 1;
+pub(crate) const PROTOCOL: u32 = 1;
 
 /// Maximum size of the data in one frame, in bytes. Larger messages are split into several frames.
 const FRAME_BYTES: usize = 256 << 10;

@@ -20,26 +20,25 @@ use prost::Message as _;
 use super::sizes::InstanceSizes;
 use super::state::{InstanceKey, Position};
 
-pub use activities::{CompleteActivity, RecordLostDelivery, TaskId};
-pub use activities::{EndBackoffs, WithdrawAttempt};
+pub use activities::{CompleteActivity, EndBackoffs, RecordLostDelivery, TaskId, WithdrawAttempt};
 pub use cancels::{Cancel, CopyEndRules, Waive, WithdrawActivities};
-pub use features::BASELINE_COMMAND_SET;
-pub use features::{COMMAND_SET, Feature};
-pub use hubs::ExpireEntities;
+pub use features::{BASELINE_COMMAND_SET, COMMAND_SET, Feature};
 pub use hubs::{
-    ClearHub, CreateHub, DeleteHub, ForgetHub, RetentionTime, SetFrozen, SetHubSettings,
-    SetRetention,
+    ClearHub, CreateHub, DeleteHub, ExpireEntities, ForgetHub, RetentionTime, SetFrozen,
+    SetHubSettings, SetRetention,
 };
 pub use jobs::{AdvanceJob, CreateJob, SetJobState};
 pub use permits::{PermitRequest, SetLimit, UpdatePermits};
 pub use repairs::{
-    ControlStep, HoldTurn, Repair, RepairOptions, Revision, StepControl, StepResult,
+    ControlStep, HoldTurn, Repair, RepairFamily, RepairOptions, Revision, StepControl, StepResult,
 };
-pub use repairs::{PlannedChild, RepairFamily, RepairPlan, RepairWay};
-pub use requests::{CallEntity, RequestKey, SendEvent};
-pub use requests::{DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered};
-pub use schedules::ReplanSchedule;
-pub use schedules::{AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule};
+pub(crate) use repairs::{PlannedChild, RepairPlan, RepairWay};
+pub use requests::{
+    CallEntity, DeliveredAnswer, ExpireRuns, Keyed, MarkDelivered, RequestKey, SendEvent,
+};
+pub use schedules::{
+    AddRuns, AdvanceSchedule, DeleteSchedule, PauseSchedule, PutSchedule, ReplanSchedule,
+};
 
 /// Format version that this build stores with each command.
 const VERSION: u32 = 1;
@@ -439,7 +438,7 @@ impl TurnId {
     }
 
     /// Inbox position of the last event of the turn.
-    pub fn through(&self) -> Position {
+    pub(crate) fn through(&self) -> Position {
         Position { sequence: self.through_sequence, sub: self.through_sub }
     }
 }
@@ -518,13 +517,13 @@ pub struct Deliver {
 pub struct Delivery {
     /// `Position::sequence` of the message in the sender's outbox.
     #[prost(uint64, tag = "1")]
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// `Position::sub` of the message in the sender's outbox.
     #[prost(uint32, tag = "2")]
-    pub sub: u32,
+    pub(crate) sub: u32,
     /// The encoded `MessageRecord`.
     #[prost(bytes = "bytes", tag = "3")]
-    pub message: Bytes,
+    pub(crate) message: Bytes,
 }
 
 impl Delivery {
@@ -534,7 +533,7 @@ impl Delivery {
     }
 
     /// Position of the message in the sender's outbox.
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         Position { sequence: self.sequence, sub: self.sub }
     }
 }
@@ -545,10 +544,10 @@ impl Delivery {
 pub struct TruncateOutbox {
     /// `Position::sequence` of each message to delete.
     #[prost(uint64, repeated, tag = "1")]
-    pub sequences: Vec<u64>,
+    pub(crate) sequences: Vec<u64>,
     /// `Position::sub` of each message to delete, in the same order as `sequences`.
     #[prost(uint32, repeated, tag = "2")]
-    pub subs: Vec<u32>,
+    pub(crate) subs: Vec<u32>,
 }
 
 impl TruncateOutbox {
@@ -560,7 +559,7 @@ impl TruncateOutbox {
     }
 
     /// Outbox positions of the messages to delete.
-    pub fn positions(&self) -> impl Iterator<Item = Position> {
+    pub(crate) fn positions(&self) -> impl Iterator<Item = Position> {
         let pairs = self.sequences.iter().zip(&self.subs);
         pairs.map(|(sequence, sub)| Position { sequence: *sequence, sub: *sub })
     }
@@ -571,10 +570,10 @@ impl TruncateOutbox {
 pub struct Rewind {
     /// Number of the task hub.
     #[prost(uint32, tag = "1")]
-    pub hub: u32,
+    pub(crate) hub: u32,
     /// The client's request.
     #[prost(message, required, tag = "2")]
-    pub request: wire::RewindInstanceRequest,
+    pub(crate) request: wire::RewindInstanceRequest,
 }
 
 /// Restarts an orchestration after its end. The instance id stays the same (contract section 2.8).
@@ -632,7 +631,7 @@ impl BatchId {
     }
 
     /// Queue position of the last operation.
-    pub fn through(&self) -> Position {
+    pub(crate) fn through(&self) -> Position {
         Position { sequence: self.through_sequence, sub: self.through_sub }
     }
 }

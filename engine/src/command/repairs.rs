@@ -54,39 +54,39 @@ pub struct RepairFamily {
 pub struct RepairPlan {
     /// The way in which it goes on.
     #[prost(enumeration = "RepairWay", tag = "1")]
-    pub way: i32,
+    pub(crate) way: i32,
     /// The generation that the sender has examined. Any other one stays as it is.
     #[prost(uint64, tag = "2")]
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// The children whose failures it takes back. All others give their failures again, or it keeps them.
     #[prost(message, repeated, tag = "3")]
-    pub children: Vec<PlannedChild>,
+    pub(crate) children: Vec<PlannedChild>,
     /// The new value of [`InstanceRecord::last_repair`].
     #[prost(int64, tag = "4")]
-    pub time: i64,
+    pub(crate) time: i64,
     /// Number of the job that makes the repair, or 0.
     #[prost(uint32, tag = "5")]
-    pub job: u32,
+    pub(crate) job: u32,
     /// Whether the operator has asked that a handler starts over, even if that repeats a completed step.
     #[prost(bool, tag = "6")]
-    pub is_requested: bool,
+    pub(crate) is_requested: bool,
 }
 
 /// A child in the plan of its parent.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct PlannedChild {
+pub(crate) struct PlannedChild {
     /// Number of the parent's record for the step that gets the new result.
     #[prost(uint64, tag = "1")]
-    pub number: u64,
+    pub(crate) number: u64,
     /// What happens to the child.
     #[prost(message, required, tag = "2")]
-    pub plan: RepairPlan,
+    pub(crate) plan: RepairPlan,
 }
 
 /// The way in which an orchestration goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum RepairWay {
+pub(crate) enum RepairWay {
     /// It stays as it is, and gives its parent the result that it has or will have.
     Report = 0,
     /// It has failed, and continues as in a rewind.
@@ -162,7 +162,7 @@ pub struct Revision {
 
 impl Revision {
     /// Returns the current revision of an orchestration.
-    pub fn of(record: &InstanceRecord) -> Revision {
+    pub(crate) fn of(record: &InstanceRecord) -> Revision {
         Revision { generation: record.generation(), history_events: record.history().events() }
     }
 }

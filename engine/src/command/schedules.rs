@@ -40,19 +40,19 @@ pub struct DeleteSchedule {
 pub struct AdvanceSchedule {
     /// Task hub and name of the schedule.
     #[prost(message, required, tag = "1")]
-    pub at: InstanceKey,
+    pub(crate) at: InstanceKey,
     /// Revision of the settings from which the leader has computed the times.
     #[prost(uint64, tag = "2")]
-    pub revision: u64,
+    pub(crate) revision: u64,
     /// The stored next time. Unset after a change of the schedule.
     #[prost(int64, optional, tag = "3")]
-    pub planned: Option<i64>,
+    pub(crate) planned: Option<i64>,
     /// Number of planned times between `planned` and `next`. They are too old for a run.
     #[prost(uint32, tag = "4")]
-    pub missed: u32,
+    pub(crate) missed: u32,
     /// The new next time. Unset if the schedule has no further time.
     #[prost(int64, optional, tag = "5")]
-    pub next: Option<i64>,
+    pub(crate) next: Option<i64>,
 }
 
 /// Adds the runs of a trigger or a backfill to a schedule.

@@ -43,7 +43,7 @@ pub fn next_due(view: &dyn View) -> Option<i64> {
 }
 
 /// Like [`next_due`], without the timers that only delete expired request ids and keys.
-pub fn next_due_of_instances(view: &dyn View) -> Option<i64> {
+pub(crate) fn next_due_of_instances(view: &dyn View) -> Option<i64> {
     let mut next = None;
     DUE_TIMERS.with(()).visit(view, |(time, item), ()| {
         next = (!item.at.instance.is_empty()).then_some(time);
@@ -77,7 +77,7 @@ fn or_next_end(view: &dyn View, timer: Option<i64>) -> Option<i64> {
 ///
 /// The instance id of a child may now belong to another orchestration. A caller must check this with
 /// `InstanceRecord::is_child` before it changes the instance.
-pub fn children(
+pub(crate) fn children(
     view: &dyn View,
     at: &InstanceKey,
     generation: u64,

@@ -11,7 +11,7 @@ use crate::time::timestamp;
 use crate::view::View;
 
 /// Returns the record of an idempotency key.
-pub fn request_key(view: &dyn View, at: &InstanceKey, id: &str) -> Option<KeyRecord> {
+pub(crate) fn request_key(view: &dyn View, at: &InstanceKey, id: &str) -> Option<KeyRecord> {
     REQUEST_KEYS.get(view, (at, id))
 }
 
@@ -73,7 +73,7 @@ pub struct CountRunsAnswer {
 
 impl CountRuns {
     /// A partition stops counting at this number.
-    pub const MAX: usize = 10_000;
+    pub(crate) const MAX: usize = 10_000;
 
     pub(super) fn answer(&self, view: &dyn View) -> CountRunsAnswer {
         let prefix = (self.hub, self.status);

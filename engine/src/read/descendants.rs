@@ -17,16 +17,16 @@ const ROWS: usize = 128;
 pub struct EarlierGenerations {
     /// Id of the orchestration.
     #[prost(string, tag = "1")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// The first generation. 0 if an older version has not stored it.
     #[prost(uint64, tag = "2")]
-    pub first: u64,
+    pub(crate) first: u64,
     /// The current generation.
     #[prost(uint64, tag = "3")]
-    pub current: u64,
+    pub(crate) current: u64,
     /// Time of creation, in nanoseconds since the Unix epoch. It replaces an unknown `first`.
     #[prost(int64, tag = "4")]
-    pub created: i64,
+    pub(crate) created: i64,
 }
 
 /// Requests the children in one partition that belong to earlier generations of their parent.

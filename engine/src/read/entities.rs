@@ -128,7 +128,7 @@ impl ListEntities {
 
 /// Returns an entity as clients see it (R2.100). The number of waiting operations includes those that a worker is
 /// executing. If `state` is `true`, the result contains the state.
-pub fn metadata(
+pub(crate) fn metadata(
     view: &dyn View,
     at: &InstanceKey,
     record: &EntityRecord,

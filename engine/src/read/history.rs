@@ -16,7 +16,7 @@ pub fn events(view: &dyn View, at: &InstanceKey, generation: u64, count: u32) ->
 }
 
 /// Returns the encoded history events of a generation that have these indices. Returns fewer if rows are missing.
-pub fn events_in(
+pub(crate) fn events_in(
     view: &dyn View,
     at: &InstanceKey,
     generation: u64,

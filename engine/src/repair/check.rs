@@ -156,10 +156,10 @@ pub struct Compensation {
 pub struct ChildCheck {
     /// The query for the child.
     #[prost(message, required, tag = "1")]
-    pub query: GetRepair,
+    pub(crate) query: GetRepair,
     /// The step of the parent that has started the child.
     #[prost(message, required, tag = "2")]
-    pub step: StepGroup,
+    pub(crate) step: StepGroup,
 }
 
 impl GetRepair {

@@ -30,7 +30,9 @@ pub fn is_nondeterminism(failure: &wire::TaskFailureDetails) -> bool {
 }
 
 /// Returns the failure with which a turn reports non-determinism.
-pub fn nondeterminism_in(action: &wire::OrchestratorAction) -> Option<&wire::TaskFailureDetails> {
+pub(crate) fn nondeterminism_in(
+    action: &wire::OrchestratorAction,
+) -> Option<&wire::TaskFailureDetails> {
     end_of(action)?.failure_details.as_ref().filter(|it| is_nondeterminism(it))
 }
 

@@ -33,16 +33,18 @@ use crate::decide::legacy::take_back;
 use crate::rerun::{Clearance, Gate, Rerun};
 use crate::state::{ChildRecord, HandlerRef, InstanceRecord, RepairTurn, Request, SkipReason};
 
-pub use check::{ChildCheck, Compensation, GetRepair, RepairAnswer, StepRef, UndoneBy};
+pub(crate) use check::ChildCheck;
+pub use check::{Compensation, GetRepair, RepairAnswer, StepRef, UndoneBy};
 pub(crate) use continuation::ExpectedTurn;
-pub use failures::{comes_from_step, is_nondeterminism, nondeterminism_in};
+pub use failures::{comes_from_step, is_nondeterminism};
 pub use family_check::FamilyCheck;
 pub use hazards::Hazards;
 pub(crate) use last_turn::request_of;
 pub use last_turn::{
     FilteredTurn, ends_generation, filter_last_turn, listed_error, misplaced_action,
 };
-pub use next_attempts::{GetNextAttempts, NextAttemptsAnswer};
+pub use next_attempts::GetNextAttempts;
+pub(crate) use next_attempts::NextAttemptsAnswer;
 pub use pairing::{Pairing, StepChange, StepKind};
 pub use preview::{Preview, PreviewRefusal, StepGroup, merge};
 pub(crate) use renewal::TimerShift;
@@ -50,13 +52,15 @@ pub use retries::{Retry, StepOutline, find_retries, waiting_retries};
 pub(crate) use rewind::rewind;
 pub(crate) use steps::{History, Step};
 pub(crate) use to_end::{TERMINATED, needs_of_failed_parent};
+
+#[cfg(test)]
+pub(crate) use triage::DiagnosedChild;
 pub use triage::{
-    ChildState, DiagnosedChild, Diagnosis, Family, FamilyRequest, GetDiagnosis, MemberDecision,
-    Problem, Treatment,
+    Diagnosis, Family, FamilyRequest, GetDiagnosis, MemberDecision, Problem, Treatment,
 };
 
 /// The tag of `executionRewound` that marks a reset. Its value is the number of the step.
-pub const RESET_TAG: &str = "durahub.reset";
+pub(crate) const RESET_TAG: &str = "durahub.reset";
 
 /// What a repair does to a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
@@ -93,7 +97,7 @@ pub enum StepEffect {
 /// What a repaired parent needs from a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum ChildNeed {
+pub(crate) enum ChildNeed {
     /// A result. A failed child is rewound, and a terminated child starts from its beginning.
     NewResult = 0,
     /// The result that the child has or will have, even a failure.

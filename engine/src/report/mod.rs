@@ -26,53 +26,53 @@ const SMALL_PAYLOAD_BYTES: usize = 40;
 
 /// The steps and the external events of one generation, and of its children that have sent a report.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Report {
+pub(crate) struct Report {
     /// The steps of a child follow the step that has started it.
     #[prost(message, repeated, tag = "1")]
-    pub steps: Vec<ReportEntry>,
+    pub(crate) steps: Vec<ReportEntry>,
     /// The external events, also those that no worker has received.
     #[prost(message, repeated, tag = "2")]
-    pub events: Vec<ReportEntry>,
+    pub(crate) events: Vec<ReportEntry>,
     /// Number of the steps that did not fit, and of the descendants without a report.
     #[prost(uint64, tag = "3")]
-    pub omitted_steps: u64,
+    pub(crate) omitted_steps: u64,
     /// Number of the events that did not fit.
     #[prost(uint64, tag = "4")]
-    pub omitted_events: u64,
+    pub(crate) omitted_events: u64,
     /// The handler that has got this report.
     #[prost(message, optional, tag = "5")]
-    pub handler: Option<HandlerRef>,
+    pub(crate) handler: Option<HandlerRef>,
     /// Whether a rewind or a reset may have removed steps, also in a child.
     #[prost(bool, tag = "6")]
-    pub was_repaired: bool,
+    pub(crate) was_repaired: bool,
 }
 
 /// A JSON object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ReportEntry {
+pub(crate) struct ReportEntry {
     /// 0 for an own step, 1 for the step of a child, and so on.
     #[prost(uint32, tag = "1")]
-    pub depth: u32,
+    pub(crate) depth: u32,
     /// The members that always stay, without braces.
     #[prost(string, tag = "2")]
-    pub members: String,
+    pub(crate) members: String,
     /// The members that a large report can lose.
     #[prost(message, repeated, tag = "3")]
-    pub payloads: Vec<ReportPayload>,
+    pub(crate) payloads: Vec<ReportPayload>,
     /// Whether the object has the member `steps`.
     #[prost(bool, tag = "4")]
-    pub has_steps: bool,
+    pub(crate) has_steps: bool,
 }
 
 /// A member of a JSON object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ReportPayload {
+pub(crate) struct ReportPayload {
     /// Name of the member.
     #[prost(string, tag = "1")]
-    pub name: String,
+    pub(crate) name: String,
     /// Its value. Unset if it did not fit.
     #[prost(string, optional, tag = "2")]
-    pub json: Option<String>,
+    pub(crate) json: Option<String>,
 }
 
 impl ReportEntry {

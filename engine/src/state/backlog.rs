@@ -28,34 +28,34 @@ impl Position {
 
 /// A generation has this record from its first waiting event on.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// Number of the waiting external events. Without them, the backlog has no rows.
     #[prost(uint32, tag = "1")]
-    pub events: u32,
+    pub(crate) events: u32,
     /// Their size in bytes.
     #[prost(uint64, tag = "2")]
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// `Position::sequence` of the first timer that has fired behind these events, or 0.
     #[prost(uint64, tag = "3")]
-    pub first_timer: u64,
+    pub(crate) first_timer: u64,
     /// Whether the previous generation or run had a backlog, and has left events to this one.
     #[prost(bool, tag = "4")]
-    pub is_inherited: bool,
+    pub(crate) is_inherited: bool,
     /// Whether events of this generation have waited for a step until the end of the first pause.
     #[prost(bool, tag = "5")]
-    pub has_waited: bool,
+    pub(crate) has_waited: bool,
     /// Whether a later pause has just ended.
     #[prost(bool, tag = "6")]
-    pub is_overdue: bool,
+    pub(crate) is_overdue: bool,
     /// Events do not wait for steps with a lower number. The orchestrator has reacted to an event while these were open.
     #[prost(uint64, tag = "7")]
-    pub first_step: u64,
+    pub(crate) first_step: u64,
     /// Hash of the name of this generation's first waiting event.
     #[prost(fixed64, tag = "8")]
-    pub first_name: u64,
+    pub(crate) first_name: u64,
     /// Whether an event with another name has followed it, such as `cancel` behind many `progress`.
     #[prost(bool, tag = "9")]
-    pub has_other_name: bool,
+    pub(crate) has_other_name: bool,
 }
 
 impl Backlog {

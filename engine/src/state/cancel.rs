@@ -32,22 +32,22 @@ pub struct CancelRequest {
 
 /// Travels with a cancel to the descendants, and returns when they have ended (`decide/endings/receipts.rs`).
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Receipt {
+pub(crate) struct Receipt {
     /// Id of the orchestration that waits.
     #[prost(string, tag = "1")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// Its generation.
     #[prost(uint64, tag = "2")]
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// A part of [`CancelRecord::open_receipts`].
     #[prost(fixed64, tag = "3")]
-    pub share: u64,
+    pub(crate) share: u64,
     /// Whether the receiver is a child that [`CancelRecord::open_children`] counts.
     #[prost(bool, tag = "4")]
-    pub is_for_open_child: bool,
+    pub(crate) is_for_open_child: bool,
     /// Whether a running descendant has kept the receipt until its end.
     #[prost(bool, tag = "5")]
-    pub was_kept: bool,
+    pub(crate) was_kept: bool,
 }
 
 impl CancelRequest {

@@ -19,37 +19,37 @@ use crate::report::Report;
 pub struct ChildRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
-    pub format: u32,
+    pub(crate) format: u32,
     /// Instance id of the child. Parent and child are in the same task hub.
     #[prost(string, tag = "2")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// Id that the worker gave to the action. Several actions of an instance can have the same id (R4.19).
     #[prost(int32, tag = "3")]
-    pub task_id: i32,
+    pub(crate) task_id: i32,
     /// Whether the parent has received the result of the child. There is only one result (invariant S9).
     #[prost(bool, tag = "4")]
-    pub has_result: bool,
+    pub(crate) has_result: bool,
     /// The reference that the child still holds, if it no longer matches the key of this record. This happens when a
     /// rewind of the parent moves the record to a new key without notifying the child.
     #[prost(message, optional, tag = "5")]
-    pub previous_link: Option<ChildRef>,
+    pub(crate) previous_link: Option<ChildRef>,
     /// The message that the child receives after the first turn of its repaired parent.
     #[prost(message, optional, boxed, tag = "6")]
-    pub deferred: Option<Box<RewindMessage>>,
+    pub(crate) deferred: Option<Box<RewindMessage>>,
     /// Set if the child has not completed, in a task hub with rules for handlers.
     #[prost(message, optional, boxed, tag = "7")]
-    pub report: Option<Box<Report>>,
+    pub(crate) report: Option<Box<Report>>,
     /// The failure that the parent's code gets when the compensation of the child has finished. `has_result` is already true.
     #[prost(message, optional, boxed, tag = "8")]
-    pub delayed_failure: Option<Box<TaskFailureDetails>>,
+    pub(crate) delayed_failure: Option<Box<TaskFailureDetails>>,
     /// Set if an operator has asked that the child starts over after its compensation. The parent's code then gets no failure.
     #[prost(message, optional, boxed, tag = "9")]
-    pub start_over: Option<Box<RepairPlan>>,
+    pub(crate) start_over: Option<Box<RepairPlan>>,
 }
 
 impl ChildRecord {
     /// Returns the reference that the child stores. `item` is the current key of this record.
-    pub fn link(&self, item: &ActionKey) -> ChildRef {
+    pub(crate) fn link(&self, item: &ActionKey) -> ChildRef {
         self.previous_link.unwrap_or_else(|| ChildRef::of(item))
     }
 
@@ -70,25 +70,25 @@ impl ChildRecord {
 
 /// State of the index of children by parent.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ChildIndex {
+pub(crate) struct ChildIndex {
     /// The last instance that the scan of existing instances has visited. Unset after the end of the scan.
     #[prost(message, optional, tag = "1")]
-    pub through: Option<InstanceKey>,
+    pub(crate) through: Option<InstanceKey>,
     /// Number of partitions in the cluster. Each of them can have children of an orchestration.
     #[prost(uint32, tag = "2")]
-    pub partitions: u32,
+    pub(crate) partitions: u32,
 }
 
 /// Counts the children that have outlasted a continue-as-new. The parent has no records of them, and so no reports.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct EarlierChildren {
+pub(crate) struct EarlierChildren {
     /// The first generation whose children are counted.
     #[prost(uint64, tag = "1")]
-    pub since: u64,
+    pub(crate) since: u64,
     /// Number of those that had no result at the last continue-as-new.
     #[prost(uint32, tag = "2")]
-    pub carried: u32,
+    pub(crate) carried: u32,
     /// Number of those that still have none.
     #[prost(uint32, tag = "3")]
-    pub open: u32,
+    pub(crate) open: u32,
 }

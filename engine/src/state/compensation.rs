@@ -29,10 +29,10 @@ pub struct PostponedEnd {
 pub struct Ancestors {
     /// Their names in lower case. Empty if they are unknown.
     #[prost(string, repeated, tag = "1")]
-    pub names: Vec<String>,
+    pub(crate) names: Vec<String>,
     /// Whether this orchestration is a handler that undoes, or a descendant of one.
     #[prost(bool, tag = "2")]
-    pub await_compensation: bool,
+    pub(crate) await_compensation: bool,
 }
 
 impl Ancestors {

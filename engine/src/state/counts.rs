@@ -59,7 +59,7 @@ impl CountsRecord {
     }
 
     /// Changes the number of orchestrations with a status.
-    pub fn add(&mut self, status: OrchestrationStatus, change: i64) {
+    pub(crate) fn add(&mut self, status: OrchestrationStatus, change: i64) {
         let count = match status {
             OrchestrationStatus::Pending => &mut self.pending,
             OrchestrationStatus::Running | OrchestrationStatus::ContinuedAsNew => &mut self.running,
@@ -77,7 +77,7 @@ impl CountsRecord {
 pub struct CountCursor {
     /// The last orchestration that the scan has counted. Unset after the end of the scan.
     #[prost(message, optional, tag = "1")]
-    pub through: Option<InstanceKey>,
+    pub(crate) through: Option<InstanceKey>,
 }
 
 impl CountCursor {

@@ -75,12 +75,12 @@ pub struct FailedSignals {
 impl EntityRecord {
     /// Whether a worker can execute an operation now. While the entity is locked, only operations in the priority lane
     /// can run. If it is not locked, the first request in the main lane is never a lock request (R5.42).
-    pub fn is_runnable(&self) -> bool {
+    pub(crate) fn is_runnable(&self) -> bool {
         self.priority_operations > 0 || (self.lock.is_none() && self.main_operations > 0)
     }
 
     /// Whether the entity has no state, no lock and no waiting requests, so that its record can be deleted (R5.7).
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.has_state
             && self.lock.is_none()
             && self.priority_operations == 0
@@ -89,12 +89,12 @@ impl EntityRecord {
     }
 
     /// Whether an orchestration owns the lock or waits for it.
-    pub fn is_contended(&self) -> bool {
+    pub(crate) fn is_contended(&self) -> bool {
         self.lock.is_some() || self.lock_requests > 0
     }
 
     /// Number of waiting operations. It includes the operations of a batch that a worker is executing (R5.9).
-    pub fn backlog(&self) -> u32 {
+    pub(crate) fn backlog(&self) -> u32 {
         self.priority_operations.saturating_add(self.main_operations)
     }
 }
@@ -104,21 +104,21 @@ impl EntityRecord {
 pub struct Lock {
     /// Critical section that owns the lock.
     #[prost(message, required, tag = "1")]
-    pub owner: LockOwner,
+    pub(crate) owner: LockOwner,
     /// Time at which the lock was granted, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "2")]
-    pub since: i64,
+    pub(crate) since: i64,
 }
 
 /// One generation of an orchestration. It identifies the sender of an operation and the receiver of the result.
 #[derive(Clone, Eq, PartialEq, prost::Message)]
-pub struct GenerationRef {
+pub(crate) struct GenerationRef {
     /// Instance id of the orchestration.
     #[prost(string, tag = "1")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// Generation of the orchestration.
     #[prost(uint64, tag = "2")]
-    pub generation: u64,
+    pub(crate) generation: u64,
 }
 
 /// Owner of a lock: one critical section of one generation of an orchestration.
@@ -126,15 +126,15 @@ pub struct GenerationRef {
 pub struct LockOwner {
     /// The orchestration.
     #[prost(message, required, tag = "1")]
-    pub orchestration: GenerationRef,
+    pub(crate) orchestration: GenerationRef,
     /// Id that the worker gave to the critical section.
     #[prost(string, tag = "2")]
-    pub section: String,
+    pub(crate) section: String,
     /// Index of the lock request in the history of the orchestration. It distinguishes two critical sections with the
     /// same id, so that late messages of the first one do not affect the second one. Rows from older versions contain
     /// 0.
     #[prost(uint32, tag = "3")]
-    pub request: u32,
+    pub(crate) request: u32,
 }
 
 /// An operation that waits for an entity.
@@ -142,19 +142,19 @@ pub struct LockOwner {
 pub struct Operation {
     /// The encoded history event that the worker receives (R3.38).
     #[prost(bytes = "bytes", tag = "1")]
-    pub event: Bytes,
+    pub(crate) event: Bytes,
     /// Id of the request. The result contains the same id (R5.18).
     #[prost(string, tag = "2")]
-    pub request_id: String,
+    pub(crate) request_id: String,
     /// The orchestration that sent the operation. Unset if a client or an entity sent it.
     #[prost(message, optional, tag = "3")]
-    pub sender: Option<GenerationRef>,
+    pub(crate) sender: Option<GenerationRef>,
     /// Whether the sender waits for the result.
     #[prost(bool, tag = "4")]
-    pub is_call: bool,
+    pub(crate) is_call: bool,
     /// Set if a client has called the operation: the id of the key that gets the answer.
     #[prost(string, optional, tag = "5")]
-    pub key_id: Option<String>,
+    pub(crate) key_id: Option<String>,
 }
 
 /// A request to lock a set of entities. It visits the entities one after the other.
@@ -162,23 +162,23 @@ pub struct Operation {
 pub struct LockRequest {
     /// The critical section that will own the locks.
     #[prost(message, required, tag = "1")]
-    pub owner: LockOwner,
+    pub(crate) owner: LockOwner,
     /// Ids of the entities, without duplicates. All requests use the same order, so two requests cannot deadlock
     /// (R5.36).
     #[prost(string, repeated, tag = "2")]
-    pub set: Vec<String>,
+    pub(crate) set: Vec<String>,
     /// Index in `set` of the entity that the request visits now.
     #[prost(uint32, tag = "3")]
-    pub index: u32,
+    pub(crate) index: u32,
     /// Time at which the request began to wait at this entity, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "4")]
-    pub since: i64,
+    pub(crate) since: i64,
 }
 
 impl LockRequest {
     /// Moves the request to the next entity of the set and returns the id of this entity. Returns `None` after the
     /// last entity.
-    pub fn next(mut self) -> Option<(String, LockRequest)> {
+    pub(crate) fn next(mut self) -> Option<(String, LockRequest)> {
         self.index += 1;
         let entity = self.set.get(self.index as usize)?.clone();
         Some((entity, self))
@@ -187,13 +187,13 @@ impl LockRequest {
 
 /// One row in the queue of an entity.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct QueueRecord {
+pub(crate) struct QueueRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
-    pub format: u32,
+    pub(crate) format: u32,
     /// The waiting request.
     #[prost(oneof = "QueuedRequest", tags = "2, 3")]
-    pub request: Option<QueuedRequest>,
+    pub(crate) request: Option<QueuedRequest>,
 }
 
 /// A request that waits in the queue of an entity.
@@ -240,7 +240,7 @@ pub struct CriticalSection {
 
 impl CriticalSection {
     /// Returns the owner of the locks of this critical section. `owner` is the generation that has requested the locks.
-    pub fn lock_owner(&self, owner: GenerationRef) -> LockOwner {
+    pub(crate) fn lock_owner(&self, owner: GenerationRef) -> LockOwner {
         LockOwner { orchestration: owner, section: self.id.clone(), request: self.request }
     }
 }

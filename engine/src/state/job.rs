@@ -11,7 +11,7 @@ use crate::command::RepairOptions;
 use crate::read::{ListFilter, TextField};
 
 /// Number of jobs that a task hub keeps. A new job replaces the oldest one.
-pub const JOBS_KEPT: u32 = 100;
+pub(crate) const JOBS_KEPT: u32 = 100;
 
 /// Maximum number of skipped orchestrations that a partition lists for one job.
 pub const SKIPPED_KEPT: usize = 100;
@@ -70,7 +70,7 @@ impl JobRecord {
 pub struct EarlierProgress {
     /// `cursor` and `finished` of each partition of that cluster.
     #[prost(message, repeated, tag = "1")]
-    pub partitions: Vec<JobProgress>,
+    pub(crate) partitions: Vec<JobProgress>,
 }
 
 /// The action of a job and its targets.

@@ -21,38 +21,38 @@ use crate::report::Report;
 pub struct MessageRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
-    pub format: u32,
+    pub(crate) format: u32,
     /// Number of the task hub. Sender and receiver are in the same task hub.
     #[prost(uint32, tag = "2")]
-    pub hub: u32,
+    pub(crate) hub: u32,
     /// Id of the receiving instance, or name of the receiving schedule.
     #[prost(string, tag = "3")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// Content of the message. `None` if this version does not know the kind of the message. Such a message is
     /// dropped.
     #[prost(
         oneof = "MessageBody",
         tags = "4, 5, 6, 7, 8, 10, 11, 12, 13, 14, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 42"
     )]
-    pub body: Option<MessageBody>,
+    pub(crate) body: Option<MessageBody>,
     /// Number of the receiving partition, if the receiver is not one instance. Otherwise 0.
     #[prost(uint32, tag = "40")]
-    pub partition: u32,
+    pub(crate) partition: u32,
     /// Id of the orchestration that sends an event. Empty for other messages, and in older versions.
     #[prost(string, tag = "41")]
-    pub sender: String,
+    pub(crate) sender: String,
 }
 
 impl MessageRecord {
     /// The receiving instance.
-    pub fn to(&self) -> InstanceKey {
+    pub(crate) fn to(&self) -> InstanceKey {
         InstanceKey::new(self.hub, self.instance.clone())
     }
 }
 
 /// Content of a message. The free protobuf tags up to 29 are reserved for entity messages.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum MessageBody {
+pub(crate) enum MessageBody {
     /// Starts an orchestration. The sender is its parent or an entity.
     #[prost(message, tag = "4")]
     Start(StartMessage),
@@ -120,48 +120,48 @@ pub enum MessageBody {
 
 /// Starts an orchestration.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StartMessage {
+pub(crate) struct StartMessage {
     /// Name, version, input, tags and trace context. The instance id is that of the message's receiver.
     #[prost(message, required, tag = "1")]
-    pub request: wire::CreateInstanceRequest,
+    pub(crate) request: wire::CreateInstanceRequest,
     /// The parent that waits for the result, if there is one.
     #[prost(message, optional, tag = "2")]
-    pub parent: Option<Parent>,
+    pub(crate) parent: Option<Parent>,
     /// The generations of the parent that repairs have replaced. If one of them has started the ended orchestration with
     /// this id, its history stays readable.
     #[prost(uint64, repeated, tag = "3")]
-    pub repaired_generations: Vec<u64>,
+    pub(crate) repaired_generations: Vec<u64>,
     /// The field `InstanceRecord::ancestors` of the new orchestration.
     #[prost(message, optional, boxed, tag = "4")]
-    pub ancestors: Option<Box<Ancestors>>,
+    pub(crate) ancestors: Option<Box<Ancestors>>,
     /// The first generation of the parent, if it has had an earlier one. Otherwise 0.
     #[prost(uint64, tag = "5")]
-    pub first_generation: u64,
+    pub(crate) first_generation: u64,
     /// The value of `InstanceRecord::run_since` for the parent.
     #[prost(uint64, tag = "6")]
-    pub run_since: u64,
+    pub(crate) run_since: u64,
 }
 
 /// Starts the orchestration of a schedule's run.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StartRunMessage {
+pub(crate) struct StartRunMessage {
     /// Name, version, input and tags. The instance id is that of the message's receiver.
     #[prost(message, required, tag = "1")]
-    pub request: wire::CreateInstanceRequest,
+    pub(crate) request: wire::CreateInstanceRequest,
     /// The run.
     #[prost(message, required, tag = "2")]
-    pub run: RunRef,
+    pub(crate) run: RunRef,
 }
 
 /// The result of a schedule's run.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct RunEndedMessage {
+pub(crate) struct RunEndedMessage {
     /// The run.
     #[prost(message, required, tag = "1")]
-    pub run: RunRef,
+    pub(crate) run: RunRef,
     /// Terminal status of the orchestration. Unset if the run has not started, because its id was in use.
     #[prost(enumeration = "wire::OrchestrationStatus", optional, tag = "2")]
-    pub status: Option<i32>,
+    pub(crate) status: Option<i32>,
 }
 
 /// Data about the parent of an orchestration. The child stores this data.
@@ -177,7 +177,7 @@ pub struct Parent {
 
 impl Parent {
     /// Instance id of the parent.
-    pub fn instance(&self) -> &str {
+    pub(crate) fn instance(&self) -> &str {
         self.info.orchestration_instance.as_ref().map_or("", |parent| &parent.instance_id)
     }
 }
@@ -188,98 +188,98 @@ impl Parent {
 pub struct ChildRef {
     /// Generation of the parent.
     #[prost(uint64, tag = "1")]
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// Number of the child within the parent's generation.
     #[prost(uint64, tag = "2")]
-    pub number: u64,
+    pub(crate) number: u64,
 }
 
 impl ChildRef {
     /// Returns the reference to the child whose record has the key `item`.
-    pub fn of(item: &ActionKey) -> ChildRef {
+    pub(crate) fn of(item: &ActionKey) -> ChildRef {
         ChildRef { generation: item.generation, number: item.number }
     }
 
     /// Returns the key of the child's record. `at` is the key of the parent.
-    pub fn item(self, at: InstanceKey) -> ActionKey {
+    pub(crate) fn item(self, at: InstanceKey) -> ActionKey {
         ActionKey { at, generation: self.generation, number: self.number }
     }
 }
 
 /// Result of a child. Each child sends exactly one result (R4.39).
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ChildResultMessage {
+pub(crate) struct ChildResultMessage {
     /// Identifies the child.
     #[prost(message, required, tag = "1")]
-    pub link: ChildRef,
+    pub(crate) link: ChildRef,
     /// Output of the child.
     #[prost(message, optional, tag = "2")]
-    pub result: Option<Text>,
+    pub(crate) result: Option<Text>,
     /// Failure details. They are set exactly if the child did not complete.
     #[prost(message, optional, tag = "3")]
-    pub failure: Option<wire::TaskFailureDetails>,
+    pub(crate) failure: Option<wire::TaskFailureDetails>,
     /// Set if the child has not completed, in a task hub with rules for handlers.
     #[prost(message, optional, boxed, tag = "4")]
-    pub report: Option<Box<Report>>,
+    pub(crate) report: Option<Box<Report>>,
 }
 
 /// Requests the termination of an orchestration. The sender is an orchestration that executes a terminate action, or a
 /// parent that has ended.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TerminateMessage {
+pub(crate) struct TerminateMessage {
     /// Output of the terminated orchestration.
     #[prost(message, optional, tag = "1")]
-    pub output: Option<Text>,
+    pub(crate) output: Option<Text>,
     /// Whether the children of the receiver must be terminated too (R2.51).
     #[prost(bool, tag = "2")]
-    pub recurse: bool,
+    pub(crate) recurse: bool,
     /// Set only if the sender is the parent. In this case the message applies only to the parent's own child. If the
     /// child has already ended, a recursive termination still reaches the children of the child.
     #[prost(message, optional, tag = "3")]
-    pub from: Option<ParentRef>,
+    pub(crate) from: Option<ParentRef>,
     /// Set if the orchestration is cancelled instead.
     #[prost(message, optional, tag = "4")]
-    pub cancel: Option<CancelRequest>,
+    pub(crate) cancel: Option<CancelRequest>,
     /// Set if a cancelled ancestor waits for the end.
     #[prost(message, optional, tag = "5")]
-    pub receipt: Option<Receipt>,
+    pub(crate) receipt: Option<Receipt>,
     /// Whether the end starts no handler.
     #[prost(bool, tag = "6")]
-    pub no_handler: bool,
+    pub(crate) no_handler: bool,
 }
 
 /// Terminates children and all their descendants.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TerminateChildrenMessage {
+pub(crate) struct TerminateChildrenMessage {
     /// Selects the children.
     #[prost(message, required, tag = "1")]
-    pub children: GetChildren,
+    pub(crate) children: GetChildren,
     /// Output of the terminated orchestrations.
     #[prost(message, optional, tag = "2")]
-    pub output: Option<Text>,
+    pub(crate) output: Option<Text>,
     /// Set if the orchestrations are cancelled instead.
     #[prost(message, optional, tag = "3")]
-    pub cancel: Option<CancelRequest>,
+    pub(crate) cancel: Option<CancelRequest>,
     /// Set if a cancelled ancestor waits for the end.
     #[prost(message, optional, tag = "4")]
-    pub receipt: Option<Receipt>,
+    pub(crate) receipt: Option<Receipt>,
     /// Whether the end starts no handler.
     #[prost(bool, tag = "5")]
-    pub no_handler: bool,
+    pub(crate) no_handler: bool,
 }
 
 /// The new status of a handler. It goes to the instance that has ended, and from there to its parent.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct HandlerMessage {
+pub(crate) struct HandlerMessage {
     /// The handler.
     #[prost(message, required, tag = "1")]
-    pub handler: HandlerRef,
+    pub(crate) handler: HandlerRef,
     /// Set if the receiver is the parent: the child that has ended.
     #[prost(message, optional, tag = "2")]
-    pub child: Option<ChildRef>,
+    pub(crate) child: Option<ChildRef>,
     /// Whether a client has stopped that child since its failure.
     #[prost(bool, tag = "3")]
-    pub is_stopped: bool,
+    pub(crate) is_stopped: bool,
 }
 
 /// A parent that sends a message to its child.
@@ -295,32 +295,32 @@ pub struct ParentRef {
 
 /// Asks a child for a new result. The sender is the parent, after it was rewound.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct RewindMessage {
+pub(crate) struct RewindMessage {
     /// Message that starts the child again if necessary, for example after a purge. It also contains the child's new
     /// `ChildRef`.
     #[prost(message, required, tag = "1")]
-    pub start: StartMessage,
+    pub(crate) start: StartMessage,
     /// The reference to the child before the rewind. The record of the child still contains it.
     #[prost(message, required, tag = "2")]
-    pub previous_link: ChildRef,
+    pub(crate) previous_link: ChildRef,
     /// Reason for the rewind.
     #[prost(message, optional, tag = "3")]
-    pub reason: Option<Text>,
+    pub(crate) reason: Option<Text>,
     /// What the parent needs. Unset if the command `Rewind` has sent the message.
     #[prost(enumeration = "ChildNeed", optional, tag = "4")]
-    pub need: Option<i32>,
+    pub(crate) need: Option<i32>,
     /// The options of the parent's repair.
     #[prost(message, optional, tag = "5")]
-    pub options: Option<RepairOptions>,
+    pub(crate) options: Option<RepairOptions>,
     /// Set if the command `RepairFamily` has sent the message. It then decides instead of `need`.
     #[prost(message, optional, boxed, tag = "6")]
-    pub plan: Option<Box<RepairPlan>>,
+    pub(crate) plan: Option<Box<RepairPlan>>,
     /// Only in old logs: the reference that the child holds instead, if its start for this attempt was refused.
     #[prost(message, optional, tag = "7")]
-    pub earlier_link: Option<ChildRef>,
+    pub(crate) earlier_link: Option<ChildRef>,
     /// With a plan: the failure that the parent has taken back. It gets it again if the child no longer exists.
     #[prost(message, optional, boxed, tag = "8")]
-    pub failure: Option<Box<wire::TaskFailureDetails>>,
+    pub(crate) failure: Option<Box<wire::TaskFailureDetails>>,
 }
 
 impl RewindMessage {
@@ -332,47 +332,47 @@ impl RewindMessage {
 
 /// Tells a child whose end its parent does not await that a termination was taken back.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TakeBackMessage {
+pub(crate) struct TakeBackMessage {
     /// The parent.
     #[prost(message, required, tag = "1")]
-    pub from: ParentRef,
+    pub(crate) from: ParentRef,
     /// What the parent needs.
     #[prost(enumeration = "ChildNeed", tag = "2")]
-    pub need: i32,
+    pub(crate) need: i32,
     /// The options of the reset.
     #[prost(message, required, tag = "3")]
-    pub options: RepairOptions,
+    pub(crate) options: RepairOptions,
     /// Reason for the reset.
     #[prost(message, optional, tag = "4")]
-    pub reason: Option<Text>,
+    pub(crate) reason: Option<Text>,
 }
 
 /// Sends an operation to an entity.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct OperationMessage {
+pub(crate) struct OperationMessage {
     /// The operation.
     #[prost(message, required, tag = "1")]
-    pub operation: Operation,
+    pub(crate) operation: Operation,
     /// Earliest time of execution, in nanoseconds since the Unix epoch. Unset means immediately (R5.16).
     #[prost(int64, optional, tag = "2")]
-    pub due: Option<i64>,
+    pub(crate) due: Option<i64>,
 }
 
 /// Result of an entity operation. The caller receives exactly one result (R5.18).
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct OperationResultMessage {
+pub(crate) struct OperationResultMessage {
     /// Generation of the caller.
     #[prost(uint64, tag = "1")]
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// Id that the caller gave to the request.
     #[prost(string, tag = "2")]
-    pub request_id: String,
+    pub(crate) request_id: String,
     /// Output of the operation. An unset output differs from an empty one.
     #[prost(message, optional, tag = "3")]
-    pub output: Option<Text>,
+    pub(crate) output: Option<Text>,
     /// Failure details. They are set exactly if the operation failed.
     #[prost(message, optional, tag = "4")]
-    pub failure: Option<wire::TaskFailureDetails>,
+    pub(crate) failure: Option<wire::TaskFailureDetails>,
 }
 
 /// Releases the locks of a critical section. If a lock request of the critical section still waits, this message
@@ -382,35 +382,35 @@ pub struct OperationResultMessage {
 /// Therefore a release message for a set visits the entities in the same order. It cannot overtake the lock request,
 /// because messages between two partitions stay in order.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ReleaseMessage {
+pub(crate) struct ReleaseMessage {
     /// The critical section whose locks are released and whose lock request is withdrawn.
     #[prost(message, required, tag = "1")]
-    pub owner: LockOwner,
+    pub(crate) owner: LockOwner,
     /// Ids of the entities that this message visits, in this order. Empty if the message applies only to its receiver.
     #[prost(string, repeated, tag = "2")]
-    pub set: Vec<String>,
+    pub(crate) set: Vec<String>,
     /// Index of the receiver in `set`.
     #[prost(uint32, tag = "3")]
-    pub index: u32,
+    pub(crate) index: u32,
 }
 
 /// Position of the last message that this partition has applied from another partition.
 #[derive(Clone, Copy, Eq, PartialEq, prost::Message)]
-pub struct DeliveredRecord {
+pub(crate) struct DeliveredRecord {
     /// Format version of this record.
     #[prost(uint32, tag = "1")]
-    pub format: u32,
+    pub(crate) format: u32,
     /// `Position::sequence` of the message in the sender's outbox.
     #[prost(uint64, tag = "2")]
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// `Position::sub` of the message in the sender's outbox.
     #[prost(uint32, tag = "3")]
-    pub sub: u32,
+    pub(crate) sub: u32,
 }
 
 impl DeliveredRecord {
     /// Position of the message in the sender's outbox.
-    pub fn position(self) -> Position {
+    pub(crate) fn position(self) -> Position {
         Position { sequence: self.sequence, sub: self.sub }
     }
 }

@@ -38,57 +38,63 @@ mod timer;
 pub(crate) mod tombstone;
 mod unawaited;
 
-pub use backlog::Backlog;
-pub use cancel::{
-    CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef, Receipt,
-};
-pub use child::EarlierChildren;
-pub use child::{ChildIndex, ChildRecord};
+pub(crate) use backlog::Backlog;
+pub(crate) use cancel::Receipt;
+pub use cancel::{CancelRecord, CancelRequest, DEFAULT_GRACE, Deadline, HANDLER_TAG, HandlerRef};
+pub use child::ChildRecord;
+pub(crate) use child::{ChildIndex, EarlierChildren};
 pub use compensation::{Ancestors, PostponedEnd};
 pub use counts::{CountCursor, CountsRecord};
 pub(crate) use counts::{SHORTENED, counted_name};
 pub use end_rules::{EndRules, HandlerRule};
-pub use entity::entity_id_length;
 pub use entity::{
-    CriticalSection, EntityRecord, FailedSignals, GenerationRef, Lock, LockOwner, LockRequest,
-    Operation, QueueLane, QueuePosition, QueueRecord, QueuedRequest, entity_id, entity_name,
+    CriticalSection, EntityRecord, FailedSignals, Lock, LockOwner, LockRequest, Operation,
+    QueueLane, QueuePosition, QueuedRequest, entity_id, entity_id_length, entity_name,
 };
+pub(crate) use entity::{GenerationRef, QueueRecord};
 pub(crate) use history::HistoryRows;
 pub(crate) use history_chunk::{ChunkEvents, encode_chunk};
 pub use hold::{Hold, type_name};
 pub use hub::{DeletedHubRecord, HubId, HubRecord, RetentionRecord};
+#[cfg(test)]
+pub(crate) use instance::EARLIER_EXECUTIONS_MAX;
 pub use instance::{
-    EARLIER_EXECUTIONS_MAX, EarlierExecution, EarlierExecutions, ExternalEvents, HandlerRole,
-    HistorySize, INTERVENTIONS_MAX, InstanceRecord, Intervention, Interventions,
-    KEPT_GENERATIONS_MAX, KeptEvents, NextAttempt, PendingSteps, Phase, RepairState, Retries,
-    StoredInstance, Suspension, TerminationCascade,
+    EarlierExecution, EarlierExecutions, ExternalEvents, HandlerRole, HistorySize, InstanceRecord,
+    Intervention, Interventions, KEPT_GENERATIONS_MAX, PendingSteps, Phase, RepairState, Retries,
+    Suspension,
 };
-pub(crate) use instance::{Identity, NewGeneration, Origin, Successor};
+pub(crate) use instance::{
+    Identity, NewGeneration, NextAttempt, Origin, StoredInstance, Successor, TerminationCascade,
+};
+pub(crate) use job::{EarlierProgress, JOBS_KEPT};
 pub use job::{
-    EarlierProgress, JOBS_KEPT, JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT,
-    SkipReason, SkippedInstance,
+    JobAction, JobProgress, JobRecord, JobSpec, JobState, SKIPPED_KEPT, SkipReason, SkippedInstance,
 };
 pub use keys::{ActionKey, InstanceKey, ListCursor, is_entity};
 pub use late_stop::LateStop;
 pub use long_keys::excess_id_bytes;
-pub use message::{DeliveredRecord, MessageRecord};
+pub(crate) use message::DeliveredRecord;
+pub use message::MessageRecord;
 pub use name_pattern::NamePattern;
 pub use permit::{
-    CounterKey, LIMITS_MAX, LimitCounter, PermitKey, PermitRank, PermitRecord, PermitWaiter,
-    WorkLimit, WorkLimits,
+    CounterKey, LIMITS_MAX, PermitKey, PermitRank, PermitRecord, WorkLimit, WorkLimits,
 };
-pub use phase::{Request, Verdict, is_terminal};
-pub use repair_turn::{RepairTurn, RepeatedStep};
-pub use request_key::KeyKind;
-pub use request_key::{CLIENT_CALLER, KeyRecord, KeyUsage};
-pub use restored::RestoreMark;
+pub(crate) use permit::{LimitCounter, PermitWaiter};
+pub(crate) use phase::Verdict;
+pub use phase::{Request, is_terminal};
+pub(crate) use repair_turn::{RepairTurn, RepeatedStep};
+pub(crate) use request_key::KeyUsage;
+pub use request_key::{CLIENT_CALLER, KeyKind, KeyRecord};
+pub(crate) use restored::RestoreMark;
 pub(crate) use retry::IndexedRetry;
 pub use retry::Retry;
-pub use schedule::{PlannedRun, RunRef, ScheduleRecord, WAITING_RUNS_MAX};
+pub(crate) use schedule::RunRef;
+pub use schedule::{PlannedRun, ScheduleRecord, WAITING_RUNS_MAX};
 pub use tables::COLD_TABLES;
 pub use task::TaskRecord;
-pub use terms::TermIndex;
-pub use timer::{TimerKind, TimerRecord};
+pub(crate) use terms::TermIndex;
+pub(crate) use timer::TimerKind;
+pub use timer::TimerRecord;
 pub use tombstone::Tombstone;
 pub use unawaited::Unawaited;
 
@@ -99,7 +105,7 @@ pub(crate) const FORMAT: u32 = 1;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Sequence number of the command that created the entry.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// Number of the entry among the entries of the same command.
-    pub sub: u32,
+    pub(crate) sub: u32,
 }

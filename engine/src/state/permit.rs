@@ -87,37 +87,37 @@ impl WriteKey for CounterKey {
 
 /// The use of a limit by the work with one value of the limit's tag.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct LimitCounter {
+pub(crate) struct LimitCounter {
     /// Number of permits.
     #[prost(uint32, tag = "1")]
-    pub running: u32,
+    pub(crate) running: u32,
     /// The rate allows the next start at this time, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "2")]
-    pub next_start: i64,
+    pub(crate) next_start: i64,
     /// The partitions that get the next permits, in this order.
     #[prost(message, repeated, tag = "3")]
-    pub waiters: Vec<PermitWaiter>,
+    pub(crate) waiters: Vec<PermitWaiter>,
     /// Time between two starts from which `next_start` was computed, in nanoseconds. 0 without a rate.
     #[prost(int64, tag = "4")]
-    pub interval: i64,
+    pub(crate) interval: i64,
 }
 
 /// A partition that waits for a permit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct PermitWaiter {
+pub(crate) struct PermitWaiter {
     /// Number of the partition.
     #[prost(uint32, tag = "1")]
-    pub partition: u32,
+    pub(crate) partition: u32,
     /// Set when a permit is free for the partition. The partition loses its place at this time, in nanoseconds since the
     /// Unix epoch.
     #[prost(int64, optional, tag = "2")]
-    pub deadline: Option<i64>,
+    pub(crate) deadline: Option<i64>,
     /// The partition's next work. A waiter without a rank keeps its place.
     #[prost(message, optional, tag = "3")]
-    pub rank: Option<PermitRank>,
+    pub(crate) rank: Option<PermitRank>,
     /// How often work of a better priority has overtaken this waiter.
     #[prost(uint32, tag = "4")]
-    pub passed_over: u32,
+    pub(crate) passed_over: u32,
 }
 
 /// Describes the waiting work of a partition, so that a counter can order the partitions.

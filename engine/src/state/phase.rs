@@ -56,7 +56,7 @@ pub enum Request {
 
 /// What becomes of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// The phase does not prevent it.
     Accepted,
     /// It succeeds, and the orchestration stays in its phase.
@@ -67,7 +67,7 @@ pub enum Verdict {
 
 impl Phase {
     /// Says what becomes of a request in this phase.
-    pub fn verdict(self, request: Request) -> Verdict {
+    pub(crate) fn verdict(self, request: Request) -> Verdict {
         use Verdict::{Accepted as YES, Ignored as IGN, Refused as NO};
         #[rustfmt::skip]
         let row: [Verdict; 9] = match request {
@@ -117,12 +117,12 @@ impl Phase {
     }
 
     /// Whether clients see the end.
-    pub fn has_ended(self) -> bool {
+    pub(crate) fn has_ended(self) -> bool {
         self >= Phase::Completed
     }
 
     /// Whether the code runs no more, and the end waits for running steps or for the handler.
-    pub fn is_cancelling(self) -> bool {
+    pub(crate) fn is_cancelling(self) -> bool {
         matches!(self, Phase::Cancelling | Phase::Stopping | Phase::Compensating)
     }
 
@@ -154,7 +154,7 @@ impl InstanceRecord {
     }
 
     /// Whether the phase is [`Phase::Compensating`].
-    pub fn awaits_handler(&self) -> bool {
+    pub(crate) fn awaits_handler(&self) -> bool {
         self.phase() == Phase::Compensating
     }
 
@@ -164,7 +164,7 @@ impl InstanceRecord {
     }
 
     /// Whether a worker may receive the waiting events. A scheduled start, a suspension or a cancel prevents it (R2.6, R4.64).
-    pub fn is_dispatchable(&self) -> bool {
+    pub(crate) fn is_dispatchable(&self) -> bool {
         // A termination passes a suspension (R4.70).
         let is_paused = (self.is_suspended() || self.awaits_consent()) && !self.is_terminating();
         self.accepts(Request::Turn) && !self.awaits_start_time() && !is_paused

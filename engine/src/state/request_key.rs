@@ -85,11 +85,11 @@ impl KeyRecord {
 
 /// The keys that a partition stores for a task hub.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct KeyUsage {
+pub(crate) struct KeyUsage {
     /// Number of the keys.
     #[prost(uint64, tag = "1")]
-    pub keys: u64,
+    pub(crate) keys: u64,
     /// Size of the keys and their answers, in bytes.
     #[prost(uint64, tag = "2")]
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }

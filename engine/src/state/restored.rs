@@ -5,8 +5,8 @@
 
 /// A partition has this row for each restored task hub that had deadlines or idle times.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct RestoreMark {
+pub(crate) struct RestoreMark {
     /// When the task hub first ran unfrozen, in nanoseconds since the Unix epoch. Until then, no deadline and no idle time ends.
     #[prost(int64, optional, tag = "1")]
-    pub resumed: Option<i64>,
+    pub(crate) resumed: Option<i64>,
 }

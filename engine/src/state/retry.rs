@@ -14,19 +14,19 @@ const LONGEST_BACKOFF: i64 = 240 * FIRST_BACKOFF;
 pub struct Retry {
     /// Number of the failed attempts.
     #[prost(uint32, tag = "1")]
-    pub failures: u32,
+    pub(crate) failures: u32,
     /// Time of the first failure, in nanoseconds since the Unix epoch.
     #[prost(int64, tag = "2")]
-    pub since: i64,
+    pub(crate) since: i64,
     /// The error of the last failed attempt.
     #[prost(message, required, tag = "3")]
-    pub failure: wire::TaskFailureDetails,
+    pub(crate) failure: wire::TaskFailureDetails,
     /// Whether a timer has ended the retries after this attempt became ready. No worker gets it then, but a result still counts.
     #[prost(bool, tag = "4")]
-    pub has_ended: bool,
+    pub(crate) has_ended: bool,
     /// Whether the backoff is over, and the attempt waits for the turn of a fired timer.
     #[prost(bool, tag = "5")]
-    pub is_held: bool,
+    pub(crate) is_held: bool,
 }
 
 /// The value of a row in the index of retried activities.

@@ -56,7 +56,7 @@ pub struct ScheduleRecord {
 
 impl ScheduleRecord {
     /// Returns the runs that have not ended, oldest first.
-    pub fn active_runs(&self) -> impl Iterator<Item = &own::ScheduleRun> {
+    pub(crate) fn active_runs(&self) -> impl Iterator<Item = &own::ScheduleRun> {
         self.runs.iter().filter(|run| run.status() == InstanceStatus::Running)
     }
 }
@@ -82,14 +82,14 @@ impl PlannedRun {
 
 /// Identifies a run of a schedule. The orchestration of the run stores this value.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct RunRef {
+pub(crate) struct RunRef {
     /// Name of the schedule.
     #[prost(string, tag = "1")]
-    pub schedule: String,
+    pub(crate) schedule: String,
     /// [`ScheduleRecord::id`] of the schedule.
     #[prost(uint64, tag = "2")]
-    pub schedule_id: u64,
+    pub(crate) schedule_id: u64,
     /// Number of the run.
     #[prost(uint64, tag = "3")]
-    pub number: u64,
+    pub(crate) number: u64,
 }

@@ -67,7 +67,7 @@ impl TaskRecord {
     }
 
     /// See [`Retry::has_ended`].
-    pub fn has_ended_retries(&self) -> bool {
+    pub(crate) fn has_ended_retries(&self) -> bool {
         self.retry.as_ref().is_some_and(|it| it.has_ended)
     }
 }

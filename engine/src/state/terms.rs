@@ -26,13 +26,13 @@ pub(crate) const ENDED: u8 = 1;
 
 /// Progress of the scan that adds the orchestrations of older versions to the search index.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct TermIndex {
+pub(crate) struct TermIndex {
     /// The last orchestration that the scan has read. Unset after the end of the scan.
     #[prost(message, optional, tag = "1")]
-    pub through: Option<InstanceKey>,
+    pub(crate) through: Option<InstanceKey>,
     /// Number of orchestrations that the scan has read.
     #[prost(uint64, tag = "2")]
-    pub scanned: u64,
+    pub(crate) scanned: u64,
 }
 
 /// A search for a name can ignore the case of A to Z.

@@ -11,12 +11,12 @@ use super::keys::Value;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstone {
     /// The instance.
-    pub at: InstanceKey,
+    pub(crate) at: InstanceKey,
     /// The tombstone marks the rows of this generation and of all earlier ones.
-    pub generation: u64,
+    pub(crate) generation: u64,
     /// Whether the instance itself is deleted. If not, the tombstone marks only history rows, because workers may still
     /// execute activities of the old generation (R4.26).
-    pub whole: bool,
+    pub(crate) whole: bool,
 }
 
 /// The value of a tombstone's row: one byte for `whole`, then eight bytes for each generation.

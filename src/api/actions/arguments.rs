@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use durahub_base::input::duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::ActionRequest;
-use crate::input::duration;
 
 /// The name of an option without its dashes, and its value. A flag has none.
-pub(crate) type Argument = (String, Option<String>);
+pub type Argument = (String, Option<String>);
 
 /// Returns the options that are set.
-pub(crate) fn arguments_of<T: clap::Args + Serialize>(options: &T) -> Vec<Argument> {
+pub fn arguments_of<T: clap::Args + Serialize>(options: &T) -> Vec<Argument> {
     arguments(&T::augment_args(clap::Command::default()), &json!(options))
 }
 
 impl ActionRequest {
-    pub(crate) fn arguments(&self) -> Vec<Argument> {
+    pub fn arguments(&self) -> Vec<Argument> {
         arguments(&(self.action().info().add_options)(clap::Command::default()), &json!(self))
     }
 }

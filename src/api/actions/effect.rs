@@ -4,10 +4,10 @@
 use durahub_proto::ErrorReason;
 
 use super::Action;
-use crate::api::model::{Ending, InstanceStatus};
+use crate::model::{Ending, InstanceStatus};
 
 /// What a cancellation or a termination does after a failure.
-pub(crate) const LATE_STOP_NOTE: &str = "the instance has already failed, and keeps this status; from now on, no repair or rewind continues it, and no retry under its id; \
+pub const LATE_STOP_NOTE: &str = "the instance has already failed, and keeps this status; from now on, no repair or rewind continues it, and no retry under its id; \
      if it is a child whose parent has already got the failure, that parent may still repeat the work under a new id";
 
 /// A suspension stops only the code of the orchestrator.
@@ -15,21 +15,17 @@ pub(crate) const SUSPENSION_NOTE: &str = "the server's retries go on during the 
 
 /// The reason why an action changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NoEffect {
+pub struct NoEffect {
     /// Completes the sentence "instance ID …".
-    pub(crate) reason: String,
+    pub reason: String,
     /// Whether the instance already has the state that the action leads to.
-    pub(crate) is_wanted_state: bool,
+    pub is_wanted_state: bool,
     /// The reason for programs.
-    pub(crate) error_reason: ErrorReason,
+    pub error_reason: ErrorReason,
 }
 
 /// Like [`no_effect`], and also knows compensations and unawaited activities.
-pub(crate) fn no_effect_with(
-    action: Action,
-    status: InstanceStatus,
-    ending: &Ending,
-) -> Option<NoEffect> {
+pub fn no_effect_with(action: Action, status: InstanceStatus, ending: &Ending) -> Option<NoEffect> {
     if ending.has_unawaited_activities
         && matches!(action, Action::Cancel | Action::Terminate)
         && status.has_ended()
@@ -55,7 +51,7 @@ pub(crate) fn no_effect_with(
 }
 
 /// Returns `None` if the action changes the instance, or if the server refuses it with its own error.
-pub(crate) fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffect> {
+pub fn no_effect(action: Action, status: InstanceStatus) -> Option<NoEffect> {
     let name = status.name()[..1].to_uppercase() + &status.name()[1..];
     let (reason, is_wanted_state) = match action {
         _ if action.applies_to(status) => return None,

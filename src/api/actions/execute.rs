@@ -7,19 +7,19 @@ use super::{
     Action, ActionRequest, LATE_STOP_NOTE, NoEffect, SUSPENSION_NOTE, TerminateOptions,
     no_effect_with,
 };
-use crate::api::Call;
-use crate::api::changes::{Actor, Done, Operation, input_warnings};
-use crate::api::model::{Ending, HubView, Instance, InstanceStatus};
+use crate::Call;
+use crate::changes::{Actor, Done, Operation, input_warnings};
+use crate::model::{Ending, HubView, Instance, InstanceStatus};
 
 #[derive(Clone, Debug)]
-pub(crate) struct InstanceAction {
-    pub(crate) id: String,
-    pub(crate) request: ActionRequest,
+pub struct InstanceAction {
+    pub id: String,
+    pub request: ActionRequest,
 }
 
-pub(crate) struct ChangedInstance {
+pub struct ChangedInstance {
     /// Differs from the requested id after a restart with a new id.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
 }
 
 impl Operation for InstanceAction {

@@ -12,22 +12,21 @@ use clap::Args as _;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(crate) use self::arguments::{Argument, arguments_of};
-pub(crate) use self::effect::{
-    LATE_STOP_NOTE, NoEffect, SUSPENSION_NOTE, no_effect, no_effect_with,
-};
-pub(crate) use self::execute::InstanceAction;
-pub(crate) use self::options::*;
+pub use self::arguments::{Argument, arguments_of};
+pub(crate) use self::effect::SUSPENSION_NOTE;
+pub use self::effect::{LATE_STOP_NOTE, NoEffect, no_effect, no_effect_with};
+pub use self::execute::InstanceAction;
+pub use self::options::*;
 
 use super::model::InstanceStatus;
-use crate::api::Call;
-use crate::engine::state::JobAction;
-use crate::input::choice::deserialize_by_name;
+use crate::Call;
+use durahub_base::input::choice::deserialize_by_name;
+use durahub_engine::state::JobAction;
 
 /// Something that a user can do with an orchestration.
 #[derive(Clone, Debug, Default, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Action {
+pub enum Action {
     Raise,
     #[default]
     Suspend,
@@ -43,23 +42,23 @@ pub(crate) enum Action {
 
 deserialize_by_name!(Action);
 
-pub(crate) struct ActionInfo {
+pub struct ActionInfo {
     /// The name of its command, of its job and of its form.
     name: &'static str,
     /// Decides its role, and names its audit line.
-    pub(crate) call: Call,
+    pub call: Call,
     /// The method of its REST route, and the segment after the id of the instance.
-    pub(crate) route: (&'static str, Option<&'static str>),
-    pub(super) in_job: JobAction,
+    pub route: (&'static str, Option<&'static str>),
+    pub in_job: JobAction,
     /// Adds its options to a command.
     add_options: fn(clap::Command) -> clap::Command,
-    pub(crate) label: &'static str,
+    pub label: &'static str,
     /// `{}` stands for the targets, such as "31 instances", and `{step}` for the step of a reset.
     effect: &'static str,
     /// Empty if the page of the instance shows the result by itself.
-    pub(crate) confirmation: &'static str,
+    pub confirmation: &'static str,
     /// Whether it destroys data or work.
-    pub(crate) is_destructive: bool,
+    pub is_destructive: bool,
 }
 
 /// In the order of the variants of [`Action`].
@@ -180,7 +179,7 @@ const ACTIONS: [ActionInfo; 10] = [
 
 impl Action {
     /// In the order in which users see them.
-    pub(crate) const ALL: [Self; 10] = [
+    pub const ALL: [Self; 10] = [
         Self::Raise,
         Self::Suspend,
         Self::Resume,
@@ -193,36 +192,36 @@ impl Action {
         Self::Purge,
     ];
 
-    pub(crate) fn info(self) -> &'static ActionInfo {
+    pub fn info(self) -> &'static ActionInfo {
         &ACTIONS[self as usize]
     }
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         self.info().name
     }
 
-    pub(crate) fn named(name: &str) -> Option<Action> {
+    pub fn named(name: &str) -> Option<Action> {
         Action::ALL.into_iter().find(|action| action.name() == name)
     }
 
     /// States what the action does to `targets`.
-    pub(crate) fn effect(self, targets: &str) -> String {
+    pub fn effect(self, targets: &str) -> String {
         self.effect_at(targets, "the step")
     }
 
     /// Like [`Action::effect`], and names the step of a reset.
-    pub(crate) fn effect_at(self, targets: &str, step: &str) -> String {
+    pub fn effect_at(self, targets: &str, step: &str) -> String {
         let parts = self.info().effect.split("{step}").map(|part| part.replace("{}", targets));
         Vec::from_iter(parts).join(step)
     }
 
     /// Whether the action changes an orchestration with this status.
-    pub(crate) fn applies_to(self, status: InstanceStatus) -> bool {
+    pub fn applies_to(self, status: InstanceStatus) -> bool {
         self.info().in_job.applies_to(status.wire())
     }
 
     /// Whether the action has an option with this name on the command line, such as `no-handler`.
-    pub(crate) fn has_option(self, name: &str) -> bool {
+    pub fn has_option(self, name: &str) -> bool {
         let command = (self.info().add_options)(clap::Command::default());
         command.get_arguments().any(|option| option.get_long() == Some(name))
     }

@@ -5,19 +5,19 @@
 //! The command line checks the values that are named `JSON` or `DURATION` (`cli/values.rs`).
 
 use clap::Args;
+use durahub_base::input::payload;
 use durahub_proto::{Text, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::Action;
-use crate::api::model::RepairOptions;
-use crate::input::payload;
+use crate::model::RepairOptions;
 
 /// An action with its options.
 #[derive(Clone, Debug, Serialize)]
 #[serde(untagged)]
-pub(crate) enum ActionRequest {
+pub enum ActionRequest {
     Raise(RaiseOptions),
     Suspend(SuspendOptions),
     Resume(ResumeOptions),
@@ -31,7 +31,7 @@ pub(crate) enum ActionRequest {
 }
 
 impl ActionRequest {
-    pub(crate) fn action(&self) -> Action {
+    pub fn action(&self) -> Action {
         match self {
             ActionRequest::Raise(_) => Action::Raise,
             ActionRequest::Suspend(_) => Action::Suspend,
@@ -48,15 +48,15 @@ impl ActionRequest {
 }
 
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct RaiseOptions {
+pub struct RaiseOptions {
     /// Name of the event.
     // Only a job has it as an option. It is part of the route, and an argument of `instance raise`.
     #[arg(long)]
     #[serde(skip)]
-    pub(crate) event: String,
+    pub event: String,
     /// Data of the event, as JSON.
     #[arg(long, value_name = "JSON")]
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
 }
 
 impl RaiseOptions {
@@ -67,10 +67,10 @@ impl RaiseOptions {
 
 #[derive(Args, Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SuspendOptions {
+pub struct SuspendOptions {
     /// Reason that the history records.
     #[arg(long)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
 }
 
 impl SuspendOptions {
@@ -81,10 +81,10 @@ impl SuspendOptions {
 
 #[derive(Args, Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ResumeOptions {
+pub struct ResumeOptions {
     /// Reason that the history records.
     #[arg(long)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
 }
 
 impl ResumeOptions {
@@ -97,47 +97,47 @@ impl ResumeOptions {
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = RepairRequest)]
-pub(crate) struct FamilyOptions {
+pub struct FamilyOptions {
     /// Give each instance that its handler has undone a new first turn, and each handler that cannot continue. All their steps run again.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) start_over: bool,
+    pub start_over: bool,
     /// Repeat the last failed steps even if the orchestrator has ended with an error of its own.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) repeat_failed: bool,
+    pub repeat_failed: bool,
     /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) shift_timers: bool,
+    pub shift_timers: bool,
     /// Reason that the history of each continued instance records.
     #[arg(long)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// The field `attempt` of the preview, or of the previous pass. The passes of one attempt try each instance only once.
     #[arg(skip)]
-    pub(crate) attempt: Option<String>,
+    pub attempt: Option<String>,
 }
 
 #[derive(Args, Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RewindOptions {
+pub struct RewindOptions {
     /// Reason that the history records.
     #[arg(long)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// Repeat the last failed steps even if the orchestrator has ended with an error of its own.
     #[arg(long)]
-    pub(crate) repeat_failed: bool,
+    pub repeat_failed: bool,
     /// Move the open timers by the time since the failure, so that a deadline does not fire at once.
     #[arg(long)]
-    pub(crate) shift_timers: bool,
+    pub shift_timers: bool,
     /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) undo_anyway: bool,
+    pub undo_anyway: bool,
 }
 
 impl RewindOptions {
-    pub(crate) fn into_wire(self, instance_id: String) -> wire::RewindInstanceRequest {
+    pub fn into_wire(self, instance_id: String) -> wire::RewindInstanceRequest {
         let RewindOptions { reason, repeat_failed, shift_timers, undo_anyway } = self;
         wire::RewindInstanceRequest {
             instance_id,
@@ -153,7 +153,7 @@ impl RewindOptions {
 // Version 1 of the REST API has this one schema for three actions, and generated clients use its name.
 #[derive(Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ReasonRequest {
+pub struct ReasonRequest {
     /// The history stores this text.
     reason: Option<String>,
     /// For a rewind: repeats the last failed steps even if the orchestrator has ended with an error of its own.
@@ -169,7 +169,7 @@ pub(crate) struct ReasonRequest {
 
 impl ReasonRequest {
     /// `action` is a suspension, a resumption or a rewind.
-    pub(crate) fn for_action(self, action: Action) -> Result<ActionRequest, Status> {
+    pub fn for_action(self, action: Action) -> Result<ActionRequest, Status> {
         let ReasonRequest { reason, repeat_failed, shift_timers, undo_anyway } = self;
         let refusal = |field| {
             Status::invalid_argument(format!("{field}: only a rewind has this option; omit it"))
@@ -194,34 +194,34 @@ impl ReasonRequest {
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = CancelRequest)]
-pub(crate) struct CancelOptions {
+pub struct CancelOptions {
     /// Reason for the handler, as plain text. It also becomes the output.
     #[arg(long)]
     #[schema(max_length = 1000)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// Longest wait for the running steps, at most seven days. Default: five minutes.
     #[arg(long = "grace", value_name = "DURATION")]
     #[schema(maximum = 604_800_000)]
-    pub(crate) grace_milliseconds: Option<u64>,
+    pub grace_milliseconds: Option<u64>,
 }
 
 /// Options of a termination.
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = TerminateRequest)]
-pub(crate) struct TerminateOptions {
+pub struct TerminateOptions {
     /// Output of the terminated instance, as JSON.
     #[arg(long = "output-payload", value_name = "JSON")]
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) output: Option<String>,
+    pub output: Option<String>,
     /// Terminate the child orchestrations too, even if the instance itself has ended.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) recursive: bool,
+    pub recursive: bool,
     /// Start no handler, also for the descendants that end too. Nothing is undone.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) no_handler: bool,
+    pub no_handler: bool,
 }
 
 impl TerminateOptions {
@@ -240,19 +240,19 @@ impl TerminateOptions {
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = RestartRequest)]
-pub(crate) struct RestartOptions {
+pub struct RestartOptions {
     /// Start a new instance with a new id, and keep the old instance.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) new_id: bool,
+    pub new_id: bool,
     /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) undo_anyway: bool,
+    pub undo_anyway: bool,
 }
 
 impl RestartOptions {
-    pub(crate) fn into_wire(self, instance_id: String) -> wire::RestartInstanceRequest {
+    pub fn into_wire(self, instance_id: String) -> wire::RestartInstanceRequest {
         wire::RestartInstanceRequest {
             instance_id,
             restart_with_new_instance_id: self.new_id,
@@ -263,10 +263,10 @@ impl RestartOptions {
 }
 
 #[derive(Args, Clone, Debug, Serialize)]
-pub(crate) struct PurgeOptions {
+pub struct PurgeOptions {
     /// Delete the child orchestrations too.
     #[arg(long)]
-    pub(crate) recursive: bool,
+    pub recursive: bool,
 }
 
 impl PurgeOptions {
@@ -280,7 +280,7 @@ impl PurgeOptions {
 #[derive(Args, Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(as = ResetRequest)]
-pub(crate) struct ResetOptions {
+pub struct ResetOptions {
     /// Number or name of the step. A name means the first attempt of the last step with this name.
     #[arg(
         long,
@@ -291,34 +291,34 @@ pub(crate) struct ResetOptions {
     )]
     #[schema(example = "0", min_length = 1)]
     #[serde(default, deserialize_with = "payload::text_or_number")]
-    pub(crate) to: String,
+    pub to: String,
     /// Instead of a step: continue a terminated instance where it has stopped. No completed step runs again.
     #[arg(long, conflicts_with = "to")]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) to_end: bool,
+    pub to_end: bool,
     /// Reason that the history records.
     #[arg(long)]
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// The field `revision` of the preview.
     #[arg(skip)]
-    pub(crate) revision: Option<String>,
+    pub revision: Option<String>,
     /// Move the open timers by the time since the end of the instance. An expired timer that began before or with the step gets new time.
     #[arg(long)]
     #[serde(default)]
-    pub(crate) shift_timers: bool,
+    pub shift_timers: bool,
     /// External events that do not arrive again. A name means all events with this name from the step on, and a step number
     /// means one event. Can be repeated.
     #[arg(long = "drop-event", value_name = "EVENT")]
     #[serde(default)]
-    pub(crate) drop_events: Vec<String>,
+    pub drop_events: Vec<String>,
     /// Repair a compensation handler, although its instance was started again. It may then undo the new steps too.
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) undo_anyway: bool,
+    pub undo_anyway: bool,
 }
 
 impl ResetOptions {
-    pub(crate) fn repair_options(&self) -> RepairOptions {
+    pub fn repair_options(&self) -> RepairOptions {
         let ResetOptions { shift_timers, ref drop_events, undo_anyway, to_end, .. } = *self;
         RepairOptions {
             repeat_failed: false,

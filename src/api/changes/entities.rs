@@ -1,5 +1,6 @@
 //! Operations on entities.
 
+use durahub_base::input::payload;
 use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
@@ -7,43 +8,42 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
-use crate::api::Call;
-use crate::api::actions::PurgeOptions;
-use crate::api::instances::keyed_requests::IdempotencyKey;
-use crate::api::model::{DeletedEntity, SCHEDULE_PREFIX, ScheduleChange, Time};
-use crate::input::payload;
+use crate::Call;
+use crate::actions::PurgeOptions;
+use crate::instances::keyed_requests::IdempotencyKey;
+use crate::model::{DeletedEntity, SCHEDULE_PREFIX, ScheduleChange, Time};
 
 /// A call of an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct CallRequest {
+pub struct CallRequest {
     /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
 }
 
 /// A signal for an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct SignalRequest {
+pub struct SignalRequest {
     /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
     /// The operation does not run before this time.
-    pub(crate) scheduled_at: Option<Time>,
+    pub scheduled_at: Option<Time>,
 }
 
 /// Queues an operation whose answer the entity stores.
 #[derive(Clone, Debug)]
-pub(crate) struct CallEntity {
-    pub(crate) id: String,
-    pub(crate) operation: String,
-    pub(crate) request: CallRequest,
-    pub(crate) key: Option<IdempotencyKey>,
+pub struct CallEntity {
+    pub id: String,
+    pub operation: String,
+    pub request: CallRequest,
+    pub key: Option<IdempotencyKey>,
 }
 
-pub(crate) struct QueuedCall {
-    pub(crate) call_id: String,
+pub struct QueuedCall {
+    pub call_id: String,
 }
 
 impl Operation for CallEntity {
@@ -66,12 +66,12 @@ impl Operation for CallEntity {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct SignalEntity {
-    pub(crate) id: String,
-    pub(crate) operation: String,
-    pub(crate) request: SignalRequest,
+pub struct SignalEntity {
+    pub id: String,
+    pub operation: String,
+    pub request: SignalRequest,
     /// The entity ignores a second signal with the same id, unless it is empty.
-    pub(crate) request_id: String,
+    pub request_id: String,
 }
 
 impl Operation for SignalEntity {
@@ -101,9 +101,9 @@ impl Operation for SignalEntity {
 
 /// A schedule of the SDKs is an entity.
 #[derive(Clone, Debug)]
-pub(crate) struct ChangeSdkSchedule {
-    pub(crate) id: String,
-    pub(crate) change: ScheduleChange,
+pub struct ChangeSdkSchedule {
+    pub id: String,
+    pub change: ScheduleChange,
 }
 
 impl Operation for ChangeSdkSchedule {
@@ -127,8 +127,8 @@ impl Operation for ChangeSdkSchedule {
     }
 }
 
-pub(crate) struct PurgeEntity {
-    pub(crate) id: String,
+pub struct PurgeEntity {
+    pub id: String,
 }
 
 impl Operation for PurgeEntity {
@@ -149,9 +149,9 @@ impl Operation for PurgeEntity {
 
 /// Unlike a purge, this refuses a locked entity. With `waiting`, it also ends the operations.
 #[derive(Clone, Debug)]
-pub(crate) struct DeleteEntity {
-    pub(crate) id: String,
-    pub(crate) waiting: bool,
+pub struct DeleteEntity {
+    pub id: String,
+    pub waiting: bool,
 }
 
 impl Operation for DeleteEntity {

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use durahub_proto::own;
+use durahub_runtime::policy::handlers::HandlerChange;
 use futures::FutureExt as _;
 use tonic::Status;
 
 use super::{Actor, Done, Operation};
-use crate::api::Call;
-use crate::api::hubs::hub_file::{NewSchedules, Report, RuleChange};
-use crate::api::model::{AdvanceTime, AdvancedTime, ClusterChange, LimitChange, LimitTarget};
-use crate::policy::handlers::HandlerChange;
+use crate::Call;
+use crate::hubs::hub_file::{NewSchedules, Report, RuleChange};
+use crate::model::{AdvanceTime, AdvancedTime, ClusterChange, LimitChange, LimitTarget};
 
 #[derive(Clone, Debug)]
-pub(crate) struct CreateHub;
+pub struct CreateHub;
 
 impl Operation for CreateHub {
     type Output = ();
@@ -28,7 +28,7 @@ impl Operation for CreateHub {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct DeleteHub;
+pub struct DeleteHub;
 
 impl Operation for DeleteHub {
     type Output = ();
@@ -43,10 +43,10 @@ impl Operation for DeleteHub {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ChangeSettings {
+pub struct ChangeSettings {
     /// The name in the audit line.
-    pub(crate) call: Call,
-    pub(crate) values: BTreeMap<String, String>,
+    pub call: Call,
+    pub values: BTreeMap<String, String>,
 }
 
 impl Operation for ChangeSettings {
@@ -74,9 +74,9 @@ impl Operation for HandlerChange {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ChangeLimit {
-    pub(crate) target: LimitTarget,
-    pub(crate) change: LimitChange,
+pub struct ChangeLimit {
+    pub target: LimitTarget,
+    pub change: LimitChange,
 }
 
 impl Operation for ChangeLimit {
@@ -97,7 +97,7 @@ impl Operation for ChangeLimit {
     }
 }
 
-pub(crate) struct ApplyFile(pub(crate) own::TaskHubFile);
+pub struct ApplyFile(pub own::TaskHubFile);
 
 impl Operation for ApplyFile {
     type Output = Report;

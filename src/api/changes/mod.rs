@@ -8,18 +8,18 @@ mod operations;
 
 use tonic::Status;
 
-pub(crate) use self::entities::*;
-pub(crate) use self::hubs::*;
-pub(crate) use self::operations::*;
-pub(crate) use super::actions::InstanceAction;
-pub(crate) use super::instances::starts::{EventRequest, StartRequest};
+pub use self::entities::*;
+pub use self::hubs::*;
+pub use self::operations::*;
+pub use super::actions::InstanceAction;
+pub use super::instances::starts::{EventRequest, StartRequest};
 
 use super::Api;
 use super::model::{ClusterView, HubView};
-use crate::api::Call;
-use crate::input::payload;
+use crate::Call;
+use durahub_base::input::payload;
 
-pub(crate) trait Operation: Send + 'static {
+pub trait Operation: Send + 'static {
     type Output: Send;
 
     /// Returns the call whose role applies, and the subject of the audit line.
@@ -42,33 +42,33 @@ pub(crate) trait Operation: Send + 'static {
 }
 
 /// The user who makes a change, and what this user can reach.
-pub(crate) struct Actor<'a> {
-    pub(crate) api: &'a Api,
-    pub(crate) name: &'a str,
+pub struct Actor<'a> {
+    pub api: &'a Api,
+    pub name: &'a str,
     /// Empty for a change of the cluster.
-    pub(crate) hub: &'a str,
+    pub hub: &'a str,
     /// The error says why the user's connection may not change the cluster.
-    pub(crate) cluster: &'a (dyn Fn() -> Result<&'a ClusterView, Status> + Sync),
+    pub cluster: &'a (dyn Fn() -> Result<&'a ClusterView, Status> + Sync),
 }
 
 impl Actor<'_> {
     /// Every role that may change instances may also read their payloads.
-    pub(super) async fn view(&self) -> Result<HubView, Status> {
+    pub(crate) async fn view(&self) -> Result<HubView, Status> {
         self.api.view(self.hub, true).await
     }
 }
 
 /// The result of an operation, and what its user should know.
-pub(crate) struct Done<T> {
-    pub(crate) output: T,
+pub struct Done<T> {
+    pub output: T,
     /// A sentence that says why nothing has changed.
-    pub(crate) no_effect: Option<String>,
+    pub no_effect: Option<String>,
     /// Sentences about effects that the user may not expect.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl<T> Done<T> {
-    pub(super) fn new(output: T) -> Done<T> {
+    pub(crate) fn new(output: T) -> Done<T> {
         Done { output, no_effect: None, warnings: Vec::new() }
     }
 }
@@ -79,6 +79,6 @@ impl Done<()> {
     }
 }
 
-pub(super) fn input_warnings(input: &Option<String>) -> Vec<String> {
+pub(crate) fn input_warnings(input: &Option<String>) -> Vec<String> {
     Vec::from_iter(input.as_ref().and_then(|it| payload::warning("input", it)))
 }

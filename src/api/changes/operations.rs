@@ -1,29 +1,27 @@
 //! Operations on orchestrations, steps, schedules and jobs.
 
+use durahub_base::input::payload;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::{Actor, Done, Operation, input_warnings};
-use crate::api::Call;
-use crate::api::actions::FamilyOptions;
-use crate::api::endings::waivers::Waiver;
-use crate::api::instances::keyed_requests::IdempotencyKey;
-use crate::api::instances::starts::{
-    EventRequest, StartRequest, StartedInstance, send_event, start,
-};
-use crate::api::model::{
+use crate::Call;
+use crate::actions::FamilyOptions;
+use crate::endings::waivers::Waiver;
+use crate::instances::keyed_requests::IdempotencyKey;
+use crate::instances::starts::{EventRequest, StartRequest, StartedInstance, send_event, start};
+use crate::model::{
     AddedRuns, ChangedStep, CreatedJob, JobRequest, JobState, RepairPreview, SentEvent,
     ServerScheduleChange, StepRequest,
 };
-use crate::input::payload;
 
 #[derive(Clone, Debug)]
-pub(crate) struct StartInstance {
+pub struct StartInstance {
     /// If it is empty, the server chooses the id.
-    pub(crate) id: String,
-    pub(crate) request: StartRequest,
-    pub(crate) key: Option<IdempotencyKey>,
+    pub id: String,
+    pub request: StartRequest,
+    pub key: Option<IdempotencyKey>,
 }
 
 impl Operation for StartInstance {
@@ -47,13 +45,13 @@ impl Operation for StartInstance {
 }
 
 /// Raises an event that has a key or a start.
-pub(crate) struct SendEvent {
+pub struct SendEvent {
     /// Decides whether the event gets an audit line.
-    pub(crate) call: Call,
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) request: EventRequest,
-    pub(crate) key: Option<IdempotencyKey>,
+    pub call: Call,
+    pub id: String,
+    pub name: String,
+    pub request: EventRequest,
+    pub key: Option<IdempotencyKey>,
 }
 
 impl Operation for SendEvent {
@@ -79,11 +77,11 @@ impl Operation for SendEvent {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ControlStep {
-    pub(crate) id: String,
+pub struct ControlStep {
+    pub id: String,
     /// Number or name of the step.
-    pub(crate) step: String,
-    pub(crate) request: StepRequest,
+    pub step: String,
+    pub request: StepRequest,
 }
 
 impl Operation for ControlStep {
@@ -105,15 +103,15 @@ impl Operation for ControlStep {
 
 /// Ends the pauses of all retried activities with a name.
 #[derive(Clone, Debug)]
-pub(crate) struct ResendActivities {
-    pub(crate) name: String,
+pub struct ResendActivities {
+    pub name: String,
 }
 
 /// The result of a resend.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
-pub(crate) struct ResentActivities {
+pub struct ResentActivities {
     /// Number of the activities that were in backoff.
-    pub(crate) count: u64,
+    pub count: u64,
 }
 
 impl Operation for ResendActivities {
@@ -132,9 +130,9 @@ impl Operation for ResendActivities {
 }
 
 /// One pass of the repair of a family.
-pub(crate) struct RepairInstance {
-    pub(crate) id: String,
-    pub(crate) options: FamilyOptions,
+pub struct RepairInstance {
+    pub id: String,
+    pub options: FamilyOptions,
 }
 
 impl Operation for RepairInstance {
@@ -152,16 +150,16 @@ impl Operation for RepairInstance {
 
 /// Waives a handler. `id` is that of the handler, or of its instance.
 #[derive(Clone, Debug)]
-pub(crate) struct WaiveHandler {
-    pub(crate) id: String,
+pub struct WaiveHandler {
+    pub id: String,
 }
 
 /// The result of a waiver.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WaivedHandler {
+pub struct WaivedHandler {
     /// Id of the handler.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
 }
 
 impl Operation for WaiveHandler {
@@ -186,9 +184,9 @@ impl Operation for WaiveHandler {
 
 /// Changes a schedule that the server runs.
 #[derive(Clone, Debug)]
-pub(crate) struct ChangeSchedule {
-    pub(crate) name: String,
-    pub(crate) change: ServerScheduleChange,
+pub struct ChangeSchedule {
+    pub name: String,
+    pub change: ServerScheduleChange,
 }
 
 impl Operation for ChangeSchedule {
@@ -233,9 +231,9 @@ impl Operation for JobRequest {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct ChangeJob {
-    pub(crate) number: u32,
-    pub(crate) state: JobState,
+pub struct ChangeJob {
+    pub number: u32,
+    pub state: JobState,
 }
 
 impl Operation for ChangeJob {

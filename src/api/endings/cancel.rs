@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use durahub_engine::command::{Cancel, CopyEndRules};
+use durahub_engine::read;
+use durahub_engine::state::{DEFAULT_GRACE, EndRules};
+use durahub_engine::{Command, HubId, InstanceKey, InstanceRecord};
 use durahub_proto::ErrorReason;
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::policy::handlers::{self, HANDLERS_MAX};
 use futures::future::join_all;
 use tonic::Status;
 
-use crate::api::actions::{Action, CancelOptions};
-use crate::api::model::{HubView, excerpt};
-use crate::api::repairs::step_control::RETRIES_ANYWAY;
-use crate::api::{Api, propose, status};
-use crate::engine::command::{Cancel, CopyEndRules};
-use crate::engine::read;
-use crate::engine::state::{DEFAULT_GRACE, EndRules};
-use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
-use crate::partition::state_machine::EngineView;
-use crate::policy::handlers::{self, HANDLERS_MAX};
+use crate::actions::{Action, CancelOptions};
+use crate::model::{HubView, excerpt};
+use crate::repairs::step_control::RETRIES_ANYWAY;
+use crate::{Api, propose, status};
 
 /// Seven days, in milliseconds.
 const GRACE_MAX: u64 = 7 * 86_400_000;
@@ -79,7 +79,7 @@ impl Api {
 
 impl HubView {
     /// Returns what a user should know before the cancel of an instance.
-    pub(crate) async fn cancel_warnings(&self, id: &str) -> Result<Vec<String>, Status> {
+    pub async fn cancel_warnings(&self, id: &str) -> Result<Vec<String>, Status> {
         let Some(record) = self.api.record(self.id, id).await?.filter(|it| !it.is_terminal())
         else {
             return Ok(Vec::new());
@@ -176,7 +176,7 @@ impl Api {
     }
 
     /// Whether a failure has stopped an orchestration, and it would now store a cancellation or a termination.
-    pub(crate) async fn takes_late_stop(
+    pub async fn takes_late_stop(
         &self,
         hub: HubId,
         id: &str,

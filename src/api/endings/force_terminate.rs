@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use durahub_engine::command::ForceTerminate;
+use durahub_engine::{Command, HubId, Reply};
 use durahub_proto::wire;
 use tonic::Status;
 
-use crate::api::Api;
-use crate::engine::command::ForceTerminate;
-use crate::engine::{Command, HubId, Reply};
+use crate::Api;
 
 /// Maximum number of ids in one request (R2.88, R2.98).
 pub(crate) const BATCH_IDS: usize = 500;
@@ -16,7 +16,7 @@ pub(crate) const BATCH_IDS: usize = 500;
 const COMMAND_IDS: usize = 32;
 
 impl Api {
-    pub(crate) async fn force_terminate(
+    pub async fn force_terminate(
         &self,
         hub: HubId,
         request: wire::SkipGracefulOrchestrationTerminationsRequest,
@@ -30,7 +30,7 @@ impl Api {
                 let reason = request.reason.clone();
                 let command =
                     ForceTerminate { hub, instances: ids.to_vec(), reason, generation: None };
-                match crate::api::propose(&partition, Command::ForceTerminate(command)).await? {
+                match crate::propose(&partition, Command::ForceTerminate(command)).await? {
                     Reply::NotTerminated { instances } => remaining.extend(instances),
                     other => return Err(Status::internal(format!("unexpected reply: {other:?}"))),
                 }

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use durahub_base::input::choice::most_similar;
+use durahub_base::input::words::exactly;
+use durahub_engine::state::{EndRules, HandlerRule, Phase, Request};
+use durahub_runtime::policy::handlers;
 use tonic::Status;
 
-use crate::api::model::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
-use crate::engine::state::{EndRules, HandlerRule, Phase, Request};
-use crate::input::choice::most_similar;
-use crate::input::words::exactly;
-use crate::policy::handlers;
+use crate::model::{Action, HubView, InstanceStatus, StepKind, StepState, excerpt};
 
 /// The warning of a repair names the steps of this many handlers.
 const READ_HANDLERS: usize = 3;
@@ -34,11 +34,7 @@ fn announce(rule: HandlerRule<'_>, subject: &str) -> String {
 
 impl HubView {
     /// Names the handler that a cancel or a termination of an instance starts.
-    pub(crate) async fn coming_handler(
-        &self,
-        id: &str,
-        action: Action,
-    ) -> Result<Option<String>, Status> {
+    pub async fn coming_handler(&self, id: &str, action: Action) -> Result<Option<String>, Status> {
         let rules = self.end_rules();
         if rules.handlers().next().is_none() {
             return Ok(None);
@@ -72,7 +68,7 @@ impl HubView {
     }
 
     /// Names the handlers that descendants can start. The rules for the names in `announced` are left out.
-    pub(crate) fn handlers_of_descendants(&self, announced: &BTreeSet<String>) -> Option<String> {
+    pub fn handlers_of_descendants(&self, announced: &BTreeSet<String>) -> Option<String> {
         let rules = self.end_rules();
         let is_announced = |pattern: &str| announced.iter().any(|it| it.to_lowercase() == pattern);
         let all = rules.on_cancel.iter().chain(&rules.on_failure);
@@ -86,10 +82,7 @@ impl HubView {
     }
 
     /// Returns a warning for each handler among these settings whose name is probably wrong.
-    pub(crate) async fn misspelt_handlers(
-        &self,
-        settings: &BTreeMap<String, String>,
-    ) -> Vec<String> {
+    pub async fn misspelt_handlers(&self, settings: &BTreeMap<String, String>) -> Vec<String> {
         let counts = self.counts().await.unwrap_or_default().by_name;
         // An instance with a wrong name fails or waits, so only the other statuses prove a name.
         let proofs = [InstanceStatus::Completed, InstanceStatus::Running];
@@ -134,7 +127,7 @@ impl HubView {
     }
 
     /// Says what the handlers of earlier ends have done, for the preview of a repair.
-    pub(in crate::api) async fn handler_warning(&self, handlers: &[String]) -> Option<String> {
+    pub(crate) async fn handler_warning(&self, handlers: &[String]) -> Option<String> {
         use StepKind::{Activity, Child, EntityCall, EventSent, Signal};
         let first = handlers.first()?;
         let mut names = BTreeSet::new();

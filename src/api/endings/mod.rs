@@ -9,8 +9,8 @@
 
 pub(crate) mod cancel;
 pub(crate) mod force_terminate;
-pub(crate) mod handlers;
+pub mod handlers;
 pub(crate) mod purge;
-pub(crate) mod retention;
-pub(crate) mod view;
-pub(crate) mod waivers;
+pub mod retention;
+pub mod view;
+pub mod waivers;

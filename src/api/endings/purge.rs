@@ -13,28 +13,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use durahub_base::clock;
 use durahub_cluster::GroupId;
+use durahub_engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
+use durahub_engine::read::{
+    GetHead, GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
+};
+use durahub_engine::state::{SkipReason, entity_id};
+use durahub_engine::time::nanos;
+use durahub_engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
 use durahub_proto::wire::OrchestrationStatus::{Completed, Failed, Terminated};
 use durahub_proto::wire::purge_instances_request::Request;
 use durahub_proto::{ErrorReason, wire};
+use durahub_runtime::partition::reader;
+use durahub_runtime::partition::state_machine::Partition;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::force_terminate::check_id_count;
-use crate::api::instances::keyed_requests::with_key;
-use crate::api::instances::list::{exclusive_end, statuses};
-use crate::api::{Api, propose, read_partition, status, stopping_status};
-use crate::clock;
-use crate::engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
-use crate::engine::read::{
-    GetHead, GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
-};
-use crate::engine::state::{SkipReason, entity_id};
-use crate::engine::time::nanos;
-use crate::engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
-use crate::partition::reader;
-use crate::partition::state_machine::Partition;
+use crate::instances::keyed_requests::with_key;
+use crate::instances::list::{exclusive_end, statuses};
+use crate::{Api, propose, read_partition, status, stopping_status};
 
 /// Maximum number of instances that one command purges or one read examines.
 const STEP: usize = 32;
@@ -75,7 +75,7 @@ fn due_child(child: &str, handler: &str) -> Status {
 }
 
 impl Api {
-    pub(crate) async fn purge(
+    pub async fn purge(
         &self,
         hub: HubId,
         request: wire::PurgeInstancesRequest,
@@ -380,7 +380,7 @@ impl Api {
     }
 
     /// Counts the descendants of an instance that have not ended, and those that have ended. Reads at most `limit`.
-    pub(crate) async fn count_descendants(
+    pub async fn count_descendants(
         &self,
         hub: HubId,
         root: &str,
@@ -486,7 +486,7 @@ impl Api {
 
     /// Reads instances and their children from the partitions that store them. The result omits an instance that no
     /// longer exists. It also omits an instance whose id was reused for a new instance.
-    pub(in crate::api) async fn read_tree_nodes(
+    pub(crate) async fn read_tree_nodes(
         &self,
         hub: HubId,
         instances: Vec<TreeNodeRef>,

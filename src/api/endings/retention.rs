@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use durahub_engine::read::{GetParent, ParentAnswer, TreeNodeRef};
+use durahub_engine::state::message::ParentRef;
+use durahub_engine::{HubId, InstanceKey};
+use durahub_runtime::partition::compensations;
 use tonic::Status;
 
-use crate::api::{Api, read_partition, status};
-use crate::engine::read::{GetParent, ParentAnswer, TreeNodeRef};
-use crate::engine::state::message::ParentRef;
-use crate::engine::{HubId, InstanceKey};
-use crate::partition::compensations;
+use crate::{Api, read_partition, status};
 
 impl Api {
     /// Returns a sentence if an unfinished compensation needs an ended instance, or if its parent may need it.

@@ -1,62 +1,62 @@
 //! The cancel, the deadline and the handler of an orchestration.
 
+use durahub_engine::read::EndState;
+use durahub_engine::state::Phase;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::model::{InstanceStatus, Time};
-use crate::engine::read::EndState;
-use crate::engine::state::Phase;
+use crate::model::{InstanceStatus, Time};
 
 /// The cancellation, the deadline and the handler of an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Ending {
+pub struct Ending {
     /// `cancelled` or `deadline`, from the beginning of a cancellation on.
-    pub(crate) cause: Option<String>,
+    pub cause: Option<String>,
     /// The reason of the cancellation.
-    pub(crate) reason: Option<String>,
-    pub(crate) cancelled_at: Option<Time>,
-    pub(crate) grace_ends_at: Option<Time>,
+    pub reason: Option<String>,
+    pub cancelled_at: Option<Time>,
+    pub grace_ends_at: Option<Time>,
     /// The orchestration is cancelled at this time, unless it ends earlier.
-    pub(crate) deadline_at: Option<Time>,
+    pub deadline_at: Option<Time>,
     /// Whether the server's clock has passed the deadline, for example during a suspension.
-    pub(crate) is_overdue: bool,
+    pub is_overdue: bool,
     /// The handler that the end has started.
-    pub(crate) handler_instance_id: Option<String>,
+    pub handler_instance_id: Option<String>,
     /// `running` until the handler has ended.
-    pub(crate) handler_status: Option<InstanceStatus>,
+    pub handler_status: Option<InstanceStatus>,
     /// For a handler and its descendants: the instance that has ended.
-    pub(crate) handler_of: Option<String>,
+    pub handler_of: Option<String>,
     /// Whether the rule has marked the handler as a compensation handler (`undoes`).
     #[serde(default)]
-    pub(crate) handler_undoes: bool,
+    pub handler_undoes: bool,
     /// Set while the orchestration waits for its compensation: the time of its last turn.
     #[serde(rename = "undoingSince")]
-    pub(crate) compensation_since: Option<Time>,
+    pub compensation_since: Option<Time>,
     /// Whether a compensation has begun a step, or includes this child. The server then refuses a rewind.
     #[serde(default)]
-    pub(crate) is_undone: bool,
+    pub is_undone: bool,
     /// The ancestor whose compensation includes this child.
-    pub(crate) undone_with: Option<String>,
+    pub undone_with: Option<String>,
     /// The handlers from before a rewind or a reset, the newest first.
     #[serde(default)]
-    pub(crate) earlier_handler_instance_ids: Vec<String>,
+    pub earlier_handler_instance_ids: Vec<String>,
     /// Whether activities still wait or run, although their execution has ended.
     #[serde(default)]
-    pub(crate) has_unawaited_activities: bool,
+    pub has_unawaited_activities: bool,
     /// Number of such activities that were dropped.
     #[serde(default)]
-    pub(crate) dropped_activities: u64,
+    pub dropped_activities: u64,
     /// For a handler: whether it is waived. For an instance: whether its handler is.
     #[serde(default)]
-    pub(crate) is_waived: bool,
+    pub is_waived: bool,
     /// Whether this is a handler that has failed, or whose compensation was terminated, and that nobody has waived.
     #[serde(default)]
-    pub(crate) is_due: bool,
+    pub is_due: bool,
     /// `cancelled` or `terminated`, if that was requested after a failure. The status stays, but no repair continues the instance.
     #[serde(default)]
-    pub(crate) late_stop: Option<String>,
-    pub(crate) late_stop_at: Option<Time>,
+    pub late_stop: Option<String>,
+    pub late_stop_at: Option<Time>,
 }
 
 impl Ending {
@@ -104,7 +104,7 @@ impl Ending {
     }
 
     /// The reason of a cancellation, for people.
-    pub(crate) fn explanation(&self) -> Option<&str> {
+    pub fn explanation(&self) -> Option<&str> {
         match self.cause.as_deref()? {
             "deadline" => Some("the deadline has passed"),
             _ => self.reason.as_deref(),
@@ -112,12 +112,12 @@ impl Ending {
     }
 
     /// Describes a cancellation or a termination after the failure, for people.
-    pub(crate) fn late_stop_text(&self) -> Option<String> {
+    pub fn late_stop_text(&self) -> Option<String> {
         Some(format!("{} after its failure, so no repair continues it", self.late_stop.as_ref()?))
     }
 
     /// Describes the activities that the orchestration has not awaited, for people.
-    pub(crate) fn unawaited_text(&self) -> Option<String> {
+    pub fn unawaited_text(&self) -> Option<String> {
         let open = self.has_unawaited_activities.then(|| "some still wait or run".to_owned());
         let dropped =
             (self.dropped_activities > 0).then(|| format!("{} dropped", self.dropped_activities));
@@ -125,7 +125,7 @@ impl Ending {
     }
 
     /// Returns a warning for the resume of the orchestration.
-    pub(crate) fn resume_warning(&self) -> Option<&'static str> {
+    pub fn resume_warning(&self) -> Option<&'static str> {
         if self.cause.is_some() {
             return Some("a resume does not end the cancellation of the instance");
         }

@@ -2,35 +2,35 @@
 
 use std::time::Duration;
 
+use durahub_engine::command::Waive;
+use durahub_engine::read::{self, GetHead};
+use durahub_engine::state::{EndRules, HandlerRef, SkipReason, is_terminal};
+use durahub_engine::{Command, HubId, InstanceKey, InstanceRecord};
 use durahub_proto::ErrorReason;
 use durahub_proto::wire::OrchestrationStatus;
+use durahub_runtime::partition::state_machine::LocalRows;
 use tonic::Status;
 
-use crate::api::model::HubView;
-use crate::api::repairs::step_control::RETRIES_ANYWAY;
-use crate::api::{Api, read_partition};
-use crate::engine::command::Waive;
-use crate::engine::read::{self, GetHead};
-use crate::engine::state::{EndRules, HandlerRef, SkipReason, is_terminal};
-use crate::engine::{Command, HubId, InstanceKey, InstanceRecord};
-use crate::partition::state_machine::LocalRows;
+use crate::model::HubView;
+use crate::repairs::step_control::RETRIES_ANYWAY;
+use crate::{Api, read_partition};
 
 /// An instance hears of its handler through a message. A repair looks for this message so often, with this pause.
 const NEWS_POLLS: u32 = 25;
 const NEWS_PAUSE: Duration = Duration::from_millis(20);
 
 /// The result of a waiver.
-pub(crate) struct Waiver {
+pub struct Waiver {
     /// Instance id of the handler.
-    pub(crate) handler: String,
+    pub handler: String,
     /// Whether an earlier waiver has done all.
-    pub(crate) was_waived: bool,
-    pub(crate) warning: Option<String>,
+    pub was_waived: bool,
+    pub warning: Option<String>,
 }
 
 impl Api {
     /// Waives a handler. `id` is that of the handler, or of its instance.
-    pub(crate) async fn waive(&self, hub: &HubView, id: &str) -> Result<Waiver, Status> {
+    pub async fn waive(&self, hub: &HubView, id: &str) -> Result<Waiver, Status> {
         let (handled, known) = self.find_handler(hub, id).await?;
         let (status, HandlerRef { instance: handler, is_waived, .. }) = (known.status(), known);
         if !is_terminal(status) {
@@ -51,11 +51,7 @@ impl Api {
     }
 
     /// Returns what the user of [`Api::waive`] should know first.
-    pub(crate) async fn waiver_warning(
-        &self,
-        hub: &HubView,
-        id: &str,
-    ) -> Result<Option<String>, Status> {
+    pub async fn waiver_warning(&self, hub: &HubView, id: &str) -> Result<Option<String>, Status> {
         let (handled, _) = self.find_handler(hub, id).await?;
         self.continuing_parent(hub.id, &handled).await
     }
@@ -217,7 +213,7 @@ impl Api {
 
 impl HubView {
     /// Whether a running parent waits for the compensation of a child whose handler has failed, or was terminated.
-    pub(crate) async fn awaits_stopped_handler(&self, parent: &str) -> Result<bool, Status> {
+    pub async fn awaits_stopped_handler(&self, parent: &str) -> Result<bool, Status> {
         if !self.api.has_obstacles(self.id) {
             return Ok(false);
         }

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use durahub_engine::Command;
+use durahub_engine::command::{DeliveredAnswer, MarkDelivered};
 use parking_lot::Mutex;
 
-use crate::api::{Api, propose};
-use crate::engine::Command;
-use crate::engine::command::{DeliveredAnswer, MarkDelivered};
+use crate::{Api, propose};
 
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// A partition without a leader must not hold up the reports to the others.

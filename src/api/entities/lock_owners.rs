@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use durahub_engine::read::GetHead;
+use durahub_engine::{HubId, InstanceKey};
 use durahub_proto::wire;
 use futures::{StreamExt as _, stream};
 
-use crate::api::{Api, read_partition};
-use crate::engine::read::GetHead;
-use crate::engine::{HubId, InstanceKey};
+use crate::{Api, read_partition};
 
 /// An owner whose partition does not answer within this time counts as running, so that entities stay readable.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);

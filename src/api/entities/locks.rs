@@ -1,44 +1,44 @@
 //! The list of locked entities, for operators. For each entity, the list names the orchestration that owns the lock and
 //! the orchestrations that wait for the lock.
 
+use durahub_engine::ListCursor;
+use durahub_engine::read::{self, EntityLock, ListLocks, LocksAnswer};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::view::stored_prefix;
-use crate::api::model::{HubView, Items, Time};
-use crate::api::pages::{Slice, SliceQuery};
-use crate::engine::ListCursor;
-use crate::engine::read::{self, EntityLock, ListLocks, LocksAnswer};
+use crate::model::{HubView, Items, Time};
+use crate::pages::{Slice, SliceQuery};
 
 /// The lock of an entity.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Lock {
-    pub(crate) entity_id: String,
+pub struct Lock {
+    pub entity_id: String,
     /// Null while the entity executes operations that arrived before the first lock request.
-    pub(crate) owner: Option<LockParty>,
-    pub(crate) waiting_count: u32,
+    pub owner: Option<LockParty>,
+    pub waiting_count: u32,
     /// The first waiting orchestrations, in the order in which they get the lock.
-    pub(crate) waiting: Vec<LockParty>,
+    pub waiting: Vec<LockParty>,
     /// Number of operations that wait for the entity, including those of the owner.
-    pub(crate) waiting_operations: u32,
+    pub waiting_operations: u32,
 }
 
 /// An orchestration that owns a lock or waits for it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct LockParty {
-    pub(crate) instance_id: String,
+pub struct LockParty {
+    pub instance_id: String,
     /// The id that the worker has chosen.
-    pub(crate) critical_section_id: String,
-    pub(crate) since: Option<Time>,
+    pub critical_section_id: String,
+    pub since: Option<Time>,
 }
 
 impl HubView {
     /// Returns the locks of the entities whose ids begin with `prefix`, in the order of these ids.
-    pub(crate) async fn locks(
+    pub async fn locks(
         &self,
         prefix: &str,
         page: &str,

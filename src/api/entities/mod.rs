@@ -9,6 +9,6 @@
 
 pub(crate) mod delivered_answers;
 pub(crate) mod lock_owners;
-pub(super) mod locks;
+pub(crate) mod locks;
 pub(crate) mod requests;
 pub(crate) mod view;

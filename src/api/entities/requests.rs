@@ -2,26 +2,26 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_engine::command::{DeleteEntity, PurgeEntities, RequestKey, SignalEntity};
+use durahub_engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
+use durahub_engine::state::entity_id;
+use durahub_engine::time::nanos;
+use durahub_engine::{Command, HubId, InstanceKey, ListCursor, Rejection, Reply};
 use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::instances::keyed_requests::{id_from_key, with_key};
-use crate::api::model::DeletedEntity;
-use crate::api::pages::{Slice, SliceQuery, page_size, wrong_token};
-use crate::api::{Api, open_partition, status};
-use crate::engine::command::{DeleteEntity, PurgeEntities, RequestKey, SignalEntity};
-use crate::engine::read::{EntityListFilter, EntitySlice, GetEntity, ListEntities, ListedEntity};
-use crate::engine::state::entity_id;
-use crate::engine::time::nanos;
-use crate::engine::{Command, HubId, InstanceKey, ListCursor, Rejection, Reply};
+use crate::instances::keyed_requests::{id_from_key, with_key};
+use crate::model::DeletedEntity;
+use crate::pages::{Slice, SliceQuery, page_size, wrong_token};
+use crate::{Api, open_partition, status};
 
 /// If the ids of a signal and of its entity are longer together, a hash replaces that of the signal.
 const SIGNAL_IDS_BYTES: usize = 2000;
 
 impl Api {
-    pub(crate) async fn signal_entity(
+    pub async fn signal_entity(
         &self,
         hub: HubId,
         mut request: wire::SignalEntityRequest,
@@ -88,7 +88,7 @@ impl Api {
     }
 
     /// Returns an entity. For clients, an entity without a state does not exist (R2.101).
-    pub(crate) async fn get_entity(
+    pub async fn get_entity(
         &self,
         hub: HubId,
         request: &wire::GetEntityRequest,
@@ -122,7 +122,7 @@ impl Api {
 
     /// Returns a page of entities. If the query has a time range, the list is ordered by the time of the last change,
     /// otherwise by id.
-    pub(crate) async fn query_entities(
+    pub async fn query_entities(
         &self,
         hub: HubId,
         request: wire::QueryEntitiesRequest,
@@ -164,7 +164,7 @@ impl Api {
         let ids = ids.iter().filter_map(|id| entity_id(id));
         for (partition, instances) in self.group_by_partition(hub, ids, String::as_str) {
             let command = Command::PurgeEntities(PurgeEntities { hub, instances });
-            match crate::api::propose(&partition, command).await? {
+            match crate::propose(&partition, command).await? {
                 Reply::Purged { count: purged } => count += purged as usize,
                 other => return Err(Status::internal(format!("unexpected reply: {other:?}"))),
             }

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_base::input::choice::most_similar;
+use durahub_engine::read::{EntityListFilter, ListEntities};
+use durahub_engine::state::{CLIENT_CALLER, entity_id};
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::{ErrorReason, Text, wire};
+use durahub_runtime::policy::idle_entities::{self, IdleRules};
 use futures::FutureExt as _;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Count, HubView, Items, Lock, Time, excerpt};
-use crate::api::pages::wrong_token;
-use crate::api::read_partition;
-use crate::engine::read::{EntityListFilter, ListEntities};
-use crate::engine::state::{CLIENT_CALLER, entity_id};
-use crate::input::choice::most_similar;
-use crate::policy::idle_entities::{self, IdleRules};
+use crate::model::{Count, HubView, Items, Lock, Time, excerpt};
+use crate::pages::wrong_token;
+use crate::read_partition;
 
 /// Time limit and page size of the search for a misspelt name.
 const SPELLING_TIME: Duration = Duration::from_secs(1);
 const SPELLING_SAMPLE: usize = 10;
 
-pub(crate) use crate::engine::state::entity_name;
+pub use durahub_engine::state::entity_name;
 
 /// Maximum number of queued operations in an answer.
 const OPERATIONS_MAX: usize = 50;
@@ -35,70 +35,70 @@ const COUNTED_SLICES: usize = 20;
 /// An entity.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Entity {
+pub struct Entity {
     /// The id has the form `@name@key`.
-    pub(crate) entity_id: String,
+    pub entity_id: String,
     /// Null if the entity has no state.
-    pub(crate) state_bytes: Option<usize>,
+    pub state_bytes: Option<usize>,
     /// Null before the first operation has run.
-    pub(crate) last_modified_at: Option<Time>,
+    pub last_modified_at: Option<Time>,
     /// Number of operations that wait or run.
-    pub(crate) waiting_operations: i32,
+    pub waiting_operations: i32,
     /// The orchestration that owns the lock.
-    pub(crate) locked_by: Option<String>,
+    pub locked_by: Option<String>,
 }
 
 /// An entity with its state, its queue and its lock.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EntityDetails {
-    pub(crate) entity: Entity,
-    pub(crate) state: Option<String>,
+pub struct EntityDetails {
+    pub entity: Entity,
+    pub state: Option<String>,
     /// The first 50 operations in the order of their execution. Delayed signals come last.
-    pub(crate) operations: Vec<QueuedOperation>,
-    pub(crate) lock: Option<Lock>,
+    pub operations: Vec<QueuedOperation>,
+    pub lock: Option<Lock>,
     /// Null if no signal has failed.
-    pub(crate) failed_signals: Option<FailedSignals>,
+    pub failed_signals: Option<FailedSignals>,
     /// Sentences for people: which worker executes the first operation, or why none does. Null if no operation can run.
-    pub(crate) waiting_reason: Option<String>,
+    pub waiting_reason: Option<String>,
 }
 
 /// The number of failed signals of an entity, and the last one. A signal has no caller that could receive its error.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct FailedSignals {
-    pub(crate) count: u64,
-    pub(crate) last_at: Time,
-    pub(crate) operation: String,
-    pub(crate) error_type: String,
+pub struct FailedSignals {
+    pub count: u64,
+    pub last_at: Time,
+    pub operation: String,
+    pub error_type: String,
     /// Beginning of the message. Null if the caller may not see payloads.
-    pub(crate) error_message: Option<String>,
+    pub error_message: Option<String>,
 }
 
 /// An operation that waits for an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct QueuedOperation {
-    pub(crate) name: String,
+pub struct QueuedOperation {
+    pub name: String,
     /// Beginning of the input.
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
     /// The orchestration that waits for the result. Null for a signal, and for the call of a client.
-    pub(crate) caller: Option<String>,
+    pub caller: Option<String>,
     /// Set if a client has called the operation.
-    pub(crate) call_id: Option<String>,
-    pub(crate) sent_at: Time,
+    pub call_id: Option<String>,
+    pub sent_at: Time,
     /// Time before which a delayed signal does not run.
-    pub(crate) due_at: Option<Time>,
+    pub due_at: Option<Time>,
 }
 
 /// The result of a deletion.
 #[derive(Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DeletedEntity {
-    pub(crate) had_state: bool,
-    pub(crate) ended_operations: u32,
+pub struct DeletedEntity {
+    pub had_state: bool,
+    pub ended_operations: u32,
     /// Whether operations still wait. They can create a new state.
-    pub(crate) has_operations: bool,
+    pub has_operations: bool,
 }
 
 impl From<&wire::EntityMetadata> for Entity {
@@ -115,7 +115,7 @@ impl From<&wire::EntityMetadata> for Entity {
 
 impl HubView {
     /// Returns the entities whose ids begin with `prefix`, in the order of their ids.
-    pub(crate) async fn entities(
+    pub async fn entities(
         &self,
         prefix: &str,
         page: &str,
@@ -234,7 +234,7 @@ impl HubView {
         Ok(total)
     }
 
-    pub(crate) async fn entity(&self, id: &str) -> Result<EntityDetails, Status> {
+    pub async fn entity(&self, id: &str) -> Result<EntityDetails, Status> {
         let missing = || {
             ErrorReason::EntityNotFound.error(format!(
                 "entity {} does not exist in task hub {}",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use durahub_proto::peer::{HarmfulItems, OverdueActivities};
 
 use super::health::is_paused;
-use crate::api::model::{
+use crate::model::{
     Backlog, HeldInstances, HubReport, HubView, Lock, LongRetries, MINUTE, NameHealth, RefusedName,
     SECOND, ScheduleGap, Time, UnclaimedName, similar_name,
 };
@@ -40,7 +40,7 @@ const HOLDS_MAX: usize = 3;
 
 /// A problem that needs the attention of a user.
 #[derive(Clone, Debug)]
-pub(crate) enum HubProblem {
+pub enum HubProblem {
     /// An operator has frozen the task hub.
     Frozen,
     /// A name fails, or has become slow.
@@ -93,7 +93,7 @@ pub(crate) enum HubProblem {
 impl HubView {
     /// Returns the problems of the task hub, the worst first. `may_see` says whether the caller may know about a task
     /// hub.
-    pub(crate) async fn problems(&self, may_see: impl Fn(&str) -> bool) -> Vec<HubProblem> {
+    pub async fn problems(&self, may_see: impl Fn(&str) -> bool) -> Vec<HubProblem> {
         // All work waits during a freeze, so the other problems would mislead.
         if self.api.is_frozen(self.id) {
             return vec![HubProblem::Frozen];
@@ -256,7 +256,7 @@ fn work_problems(report: &HubReport, now: Time) -> Vec<HubProblem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::model::{ItemKind, LockParty, Point};
+    use crate::model::{ItemKind, LockParty, Point};
 
     fn report(slots_used: u64, completed: u64, failed: u64) -> HubReport {
         let backlog = |kind| Backlog {

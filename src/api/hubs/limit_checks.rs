@@ -3,8 +3,7 @@
 use std::ops::RangeInclusive;
 
 use durahub_proto::own::{Limit, WorkKind};
-
-use crate::dispatch::queue::BATCH_OPERATIONS;
+use durahub_runtime::dispatch::queue::BATCH_OPERATIONS;
 
 /// Allowed rates: about one start per day to a million per second.
 const RATES: RangeInclusive<f64> = 0.000_01..=1_000_000.0;

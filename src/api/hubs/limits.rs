@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use durahub_base::input::choice::most_similar;
+use durahub_engine::command::SetLimit;
+use durahub_engine::state::{NamePattern, WorkLimit, WorkLimits};
+use durahub_engine::{Command, HubId, read};
 use durahub_proto::own;
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::policy::retries;
 use futures::FutureExt as _;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::api::model::{HubView, Limit, UncountedWork};
-use crate::api::{Api, propose, status};
-use crate::engine::command::SetLimit;
-use crate::engine::state::{NamePattern, WorkLimit, WorkLimits};
-use crate::engine::{Command, HubId, read};
-use crate::input::choice::most_similar;
-use crate::partition::state_machine::EngineView;
-use crate::policy::retries;
+use crate::model::{HubView, Limit, UncountedWork};
+use crate::{Api, propose, status};
 
 /// Maximum time that a list of limits waits for a read of other nodes.
 pub(crate) const REPORT_TIME: Duration = Duration::from_secs(3);

@@ -1,6 +1,9 @@
 //! The limits of a task hub, with the work that runs and waits.
 
+use durahub_base::input::choice;
+use durahub_engine::state::NamePattern;
 use durahub_proto::own;
+use durahub_runtime::policy::limit_options::{LimitOption, lift_notes};
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -8,20 +11,17 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::limits::REPORT_TIME;
-use crate::api::Api;
-use crate::api::model::{HubView, ItemKind, UncountedWork, excerpt};
-use crate::engine::state::NamePattern;
-use crate::input::choice;
-use crate::policy::limit_options::{LimitOption, lift_notes};
+use crate::Api;
+use crate::model::{HubView, ItemKind, UncountedWork, excerpt};
 
 /// The work to which a limit applies.
 #[derive(Clone, Debug)]
-pub(crate) struct LimitTarget(own::Limit);
+pub struct LimitTarget(own::Limit);
 
 impl LimitTarget {
-    pub(crate) const KINDS: [&str; 3] = ["activity", "orchestration", "entity"];
+    pub const KINDS: [&str; 3] = ["activity", "orchestration", "entity"];
 
-    pub(crate) fn new(kind: &str, name: &str, per_tag: &str) -> Result<LimitTarget, Status> {
+    pub fn new(kind: &str, name: &str, per_tag: &str) -> Result<LimitTarget, Status> {
         let kinds = [own::WorkKind::Activity, own::WorkKind::Orchestrator, own::WorkKind::Entity];
         let index = choice::one_of(kind, &[0, 1, 2], |index| Self::KINDS[index]);
         let kind = kinds
@@ -35,7 +35,7 @@ impl LimitTarget {
         }))
     }
 
-    pub(crate) fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> &'static str {
         self.0.kind_name()
     }
 
@@ -43,16 +43,16 @@ impl LimitTarget {
         self.0.kind()
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.0.name
     }
 
     /// Whether a limit for this work can have an option.
-    pub(crate) fn has(&self, option: &LimitOption) -> bool {
+    pub fn has(&self, option: &LimitOption) -> bool {
         option.kinds.contains(&self.0.kind()) && (option.is_per_tag || self.0.per_tag.is_empty())
     }
 
-    pub(crate) fn per_tag(&self) -> Option<&str> {
+    pub fn per_tag(&self) -> Option<&str> {
         Some(self.0.per_tag.as_str()).filter(|tag| !tag.is_empty())
     }
 }
@@ -60,43 +60,43 @@ impl LimitTarget {
 /// The numbers of a limit. It needs `concurrent`, `perSecond`, `batch`, a lease, a timeout, a deadline, `once` or an option for retries.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct LimitSettings {
+pub struct LimitSettings {
     /// How many may run at the same time. With 0, the limit is paused.
     #[schema(example = 5)]
-    pub(crate) concurrent: Option<u32>,
+    pub concurrent: Option<u32>,
     /// How many may start per second.
-    pub(crate) per_second: Option<f64>,
+    pub per_second: Option<f64>,
     /// Time for which work counts as running after its worker or its leader is lost. Default: 30 seconds.
-    pub(crate) grace_milliseconds: Option<u64>,
+    pub grace_milliseconds: Option<u64>,
     /// An activity without a result is sent again after this time.
-    pub(crate) lease_milliseconds: Option<u64>,
+    pub lease_milliseconds: Option<u64>,
     /// An attempt of an activity fails with `DurahubTimeout` after this time. The activity then has no lease. 0 means never,
     /// even if a pattern has a timeout.
-    pub(crate) timeout_milliseconds: Option<u64>,
+    pub timeout_milliseconds: Option<u64>,
     /// How many operations of an entity a worker gets at once. Default: 100.
-    pub(crate) batch: Option<u32>,
+    pub batch: Option<u32>,
     /// An orchestration is cancelled this long after its planned start. 0 means never, even if a pattern has a deadline.
-    pub(crate) deadline_milliseconds: Option<u64>,
+    pub deadline_milliseconds: Option<u64>,
     /// The server retries a failed activity for this time after its first failure. -1 means forever. 0 means never, even if a
     /// pattern has a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) retry_for_milliseconds: Option<i64>,
+    pub retry_for_milliseconds: Option<i64>,
     /// The server does not retry an error whose type or message contains one of these texts. Those of a pattern apply too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) retry_except: Vec<String>,
+    pub retry_except: Vec<String>,
     /// No start replaces an orchestration with this name that runs or has completed. False exempts it from the rule of a pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) once: Option<bool>,
+    pub once: Option<bool>,
 }
 
 impl LimitSettings {
     /// Whether these numbers are enough for a limit.
-    pub(crate) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.of(own::Limit::default()).is_set()
     }
 
     /// Returns the limit `target` with these numbers.
-    pub(crate) fn of(&self, target: own::Limit) -> own::Limit {
+    pub fn of(&self, target: own::Limit) -> own::Limit {
         own::Limit {
             concurrent: self.concurrent,
             per_second: self.per_second,
@@ -133,28 +133,28 @@ impl From<&own::Limit> for LimitSettings {
 /// A limit for the work with certain names, in the whole cluster.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Limit {
+pub struct Limit {
     /// `activity`, `orchestration` or `entity`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// In lower case. `*` stands for any text.
-    pub(crate) name: String,
+    pub name: String,
     /// Each value of this tag has its own limit.
-    pub(crate) per_tag: Option<String>,
-    pub(crate) settings: LimitSettings,
-    pub(crate) is_paused: bool,
+    pub per_tag: Option<String>,
+    pub settings: LimitSettings,
+    pub is_paused: bool,
     /// For a paused limit: the value of `concurrent` after a resume. Null means any number.
-    pub(crate) resumes_with: Option<u32>,
+    pub resumes_with: Option<u32>,
     /// Null for a limit without `concurrent`, which does not count its running work.
-    pub(crate) running: Option<u64>,
+    pub running: Option<u64>,
     /// Number of work items that wait, and to which the limit applies.
-    pub(crate) waiting: u64,
+    pub waiting: u64,
     /// A sentence for people if the name is probably misspelt.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 impl Limit {
     /// Whether this limit is paused, and covers the name of `other`.
-    pub(crate) fn pauses(&self, other: &Limit) -> bool {
+    pub fn pauses(&self, other: &Limit) -> bool {
         self.is_paused && self.kind == other.kind && NamePattern(&self.name).matches(&other.name)
     }
 
@@ -178,7 +178,7 @@ impl Limit {
     }
 
     /// The same limit in its stored form.
-    pub(crate) fn stored(&self) -> own::Limit {
+    pub fn stored(&self) -> own::Limit {
         let target =
             LimitTarget::new(&self.kind, &self.name, self.per_tag.as_deref().unwrap_or_default());
         let target = target.map(|it| it.0).unwrap_or_default();
@@ -188,7 +188,7 @@ impl Limit {
 
 /// A change of a limit.
 #[derive(Clone, Debug)]
-pub(crate) enum LimitChange {
+pub enum LimitChange {
     /// Keeps a pause, as each change but a resume does.
     Set(LimitSettings),
     /// Pauses, and sets the numbers that apply after the next resume.
@@ -200,16 +200,16 @@ pub(crate) enum LimitChange {
 }
 
 impl HubView {
-    pub(crate) async fn limits(&self) -> Result<Vec<Limit>, Status> {
+    pub async fn limits(&self) -> Result<Vec<Limit>, Status> {
         self.api.describe_limits(self, None, None).await
     }
 
-    pub(crate) async fn limit(&self, target: &LimitTarget) -> Result<Option<Limit>, Status> {
+    pub async fn limit(&self, target: &LimitTarget) -> Result<Option<Limit>, Status> {
         Ok(self.limits().await?.into_iter().find(|it| it.stored().has_same_target(&target.0)))
     }
 
     /// Returns the kinds of recent work with this name. A partition without a leader must not prevent a pause, so they may lack some.
-    pub(crate) async fn kinds_of(&self, name: &str) -> Vec<&'static str> {
+    pub async fn kinds_of(&self, name: &str) -> Vec<&'static str> {
         let (health, counts) = tokio::join!(
             timeout(REPORT_TIME, self.health(Some(name)).boxed()),
             timeout(REPORT_TIME, self.counts().boxed())
@@ -256,13 +256,13 @@ impl HubView {
     }
 
     /// Says what lifting a limit would remove and keep.
-    pub(crate) async fn preview_lift(&self, target: &LimitTarget) -> Result<Vec<String>, Status> {
+    pub async fn preview_lift(&self, target: &LimitTarget) -> Result<Vec<String>, Status> {
         let old = self.api.stored_limit(self.id, &target.0).await?;
         Ok(old.as_ref().map(lift_notes).unwrap_or_default())
     }
 
     /// Returns the running work that the limit would not count after this change.
-    pub(crate) async fn preview_limit(
+    pub async fn preview_limit(
         &self,
         LimitTarget(target): &LimitTarget,
         change: &LimitChange,

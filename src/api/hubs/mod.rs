@@ -8,13 +8,13 @@
 //! - [`limits`], [`limit_checks`], [`limits_view`], [`uncounted`]: limits, their allowed values, and their use;
 //! - [`health`], [`series`], [`attention`]: the figures of each name, the charts, and the problems that each page shows.
 
-pub(crate) mod attention;
+pub mod attention;
 pub(crate) mod health;
-pub(crate) mod hub_file;
+pub mod hub_file;
 pub(crate) mod limit_checks;
-pub(crate) mod limits;
+pub mod limits;
 pub(crate) mod limits_view;
-pub(crate) mod requests;
+pub mod requests;
 pub(crate) mod series;
 pub(crate) mod uncounted;
-pub(crate) mod view;
+pub mod view;

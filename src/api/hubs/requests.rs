@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use durahub_cluster::AdmissionClass;
+use durahub_engine::command::{ClearHub, CreateHub, DeleteHub, SetFrozen};
+use durahub_engine::state::HubRecord;
+use durahub_engine::{Command, HubId, Reply, read};
 use durahub_proto::{ErrorReason, wire};
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::partition::state_machine::VersionGate as _;
+use durahub_runtime::policy::handlers::is_handler;
+use durahub_runtime::policy::hub_settings::{self, FROZEN};
+use durahub_runtime::policy::idle_entities::{self, IdleRules, RULES_MAX};
 use futures::future::try_join_all;
 use tonic::Status;
 
-use crate::api::admission::admission_class;
-use crate::api::{Api, HubBacklog, propose, propose_admitted, status};
-use crate::engine::command::{ClearHub, CreateHub, DeleteHub, SetFrozen};
-use crate::engine::state::HubRecord;
-use crate::engine::{Command, HubId, Reply, read};
-use crate::partition::state_machine::EngineView;
-use crate::partition::state_machine::VersionGate as _;
-use crate::policy::handlers::is_handler;
-use crate::policy::hub_settings::{self, FROZEN};
-use crate::policy::idle_entities::{self, IdleRules, RULES_MAX};
+use crate::admission::admission_class;
+use crate::{Api, HubBacklog, propose, propose_admitted, status};
 
 /// Maximum length of a task hub's name, in characters.
 const HUB_NAME_LENGTH: usize = 64;
@@ -103,7 +103,7 @@ impl Api {
 
     /// Returns the number of a task hub. If the task hub does not exist, the function creates it or returns an error,
     /// depending on the settings.
-    pub(crate) async fn resolve_hub(&self, name: &str) -> Result<HubId, Status> {
+    pub async fn resolve_hub(&self, name: &str) -> Result<HubId, Status> {
         match self.find_hub(name).await? {
             Some(hub) => Ok(hub),
             None if self.0.settings.dynamic_hubs => {
@@ -118,7 +118,7 @@ impl Api {
     }
 
     /// Returns the number of a task hub, or `None` if the task hub does not exist. Never creates a task hub.
-    pub(crate) async fn find_hub(&self, name: &str) -> Result<Option<HubId>, Status> {
+    pub async fn find_hub(&self, name: &str) -> Result<Option<HubId>, Status> {
         if let Some(hub) = self.known_hub(name) {
             return Ok(Some(hub));
         }
@@ -127,7 +127,7 @@ impl Api {
     }
 
     /// Returns the number of a task hub from the local copy of the metadata.
-    pub(crate) fn known_hub(&self, name: &str) -> Option<HubId> {
+    pub fn known_hub(&self, name: &str) -> Option<HubId> {
         self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name)).map(|hub| hub.id)
     }
 
@@ -137,7 +137,7 @@ impl Api {
         hub.map_err(status::from_cluster_error)
     }
 
-    pub(crate) async fn create_task_hub(
+    pub async fn create_task_hub(
         &self,
         name: &str,
         request: &wire::CreateTaskHubRequest,
@@ -148,7 +148,7 @@ impl Api {
 
     /// Deletes a task hub. Clients can use its name for a new task hub at once. The instances of the deleted task hub
     /// are deleted in the background.
-    pub(crate) async fn delete_task_hub(&self, name: &str) -> Result<(), Status> {
+    pub async fn delete_task_hub(&self, name: &str) -> Result<(), Status> {
         self.check_hub_calls()?;
         if self.read_hub(name).await?.is_some() {
             let command = Command::DeleteHub(DeleteHub { name: name.to_owned() });
@@ -170,7 +170,7 @@ impl Api {
     }
 
     /// Waits until the local copy of the metadata has all changes that were committed before the call.
-    pub(crate) async fn catch_up_with_hubs(&self) -> Result<(), Status> {
+    pub async fn catch_up_with_hubs(&self) -> Result<(), Status> {
         match self.0.metadata.prepare_read().await.map_err(status::from_cluster_error)? {
             true => Ok(()),
             false => Err(Status::unavailable("this node is still catching up; repeat the call")),
@@ -248,7 +248,7 @@ impl Api {
     }
 
     /// Counts the work items of a task hub in the whole cluster: those that wait, and those that a worker is executing.
-    pub(crate) async fn count_work_items(&self, hub: HubId) -> Result<HubBacklog, Status> {
+    pub async fn count_work_items(&self, hub: HubId) -> Result<HubBacklog, Status> {
         self.0.dispatch.leaders().backlog(hub).await.map_err(|error| {
             Status::unavailable(format!(
                 "the work items of the task hub cannot be counted now: {error}; repeat the call"
@@ -257,12 +257,12 @@ impl Api {
     }
 
     /// Waits until this node learns that a task hub was deleted.
-    pub(crate) async fn hub_deleted(&self, hub: HubId) {
+    pub async fn hub_deleted(&self, hub: HubId) {
         self.0.dispatch.wait_until_hub_deleted(hub).await;
     }
 }
 
-pub(crate) fn check_hub_name(name: &str) -> Result<(), String> {
+pub fn check_hub_name(name: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     if name.is_empty() || name.len() > HUB_NAME_LENGTH || !name.chars().all(is_allowed) {
         return Err(format!(

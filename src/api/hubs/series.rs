@@ -1,24 +1,24 @@
 //! The data of the charts: recent measurements of a task hub, added up over all nodes.
 
 use durahub_proto::peer::{Sample, WorkersOf};
+use durahub_runtime::dispatch::reporting::time_series::{
+    CONTINUED, PERIODS, SAMPLES, add_sample, percentile,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::model::{HubView, SECOND, Time};
-use crate::dispatch::reporting::time_series::{
-    CONTINUED, PERIODS, SAMPLES, add_sample, percentile,
-};
+use crate::model::{HubView, SECOND, Time};
 
 /// Time that a chart covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum SeriesRange {
+pub enum SeriesRange {
     Hour,
     Day,
 }
 
 impl SeriesRange {
     /// The filter for the instances that have ended in this time.
-    pub(crate) fn ended_filter(self) -> &'static str {
+    pub fn ended_filter(self) -> &'static str {
         match self {
             SeriesRange::Hour => "ended:-1h",
             SeriesRange::Day => "ended:-24h",
@@ -29,44 +29,44 @@ impl SeriesRange {
 /// Measurements in 60 periods of equal length. The nodes keep them in memory, for their first 200 active task hubs.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Series {
-    pub(crate) period_seconds: i64,
+pub struct Series {
+    pub period_seconds: i64,
     /// The last start of a node. Earlier periods lack the measurements of this node.
-    pub(crate) complete_since: Time,
+    pub complete_since: Time,
     /// The oldest period comes first.
-    pub(crate) points: Vec<Point>,
+    pub points: Vec<Point>,
     /// All periods together.
     #[serde(skip)]
-    pub(crate) whole: Point,
+    pub whole: Point,
 }
 
 /// Measurements of one period. Percentiles are up to 10 % wrong.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Point {
-    pub(crate) start: Time,
-    pub(crate) completed: u64,
-    pub(crate) failed: u64,
-    pub(crate) terminated: u64,
+pub struct Point {
+    pub start: Time,
+    pub completed: u64,
+    pub failed: u64,
+    pub terminated: u64,
     #[serde(skip)]
-    pub(crate) continued: u64,
+    pub continued: u64,
     /// Time for which work items have waited for a worker.
-    pub(crate) wait: Option<Percentiles>,
+    pub wait: Option<Percentiles>,
     /// Time from the creation to the end of the orchestrations that have ended.
-    pub(crate) duration: Option<Percentiles>,
+    pub duration: Option<Percentiles>,
     /// Highest number of waiting turns. The nodes measure this number and the next three every ten seconds.
-    pub(crate) waiting_orchestrators: u64,
-    pub(crate) waiting_activities: u64,
-    pub(crate) waiting_entities: u64,
-    pub(crate) slots_used: u64,
+    pub waiting_orchestrators: u64,
+    pub waiting_activities: u64,
+    pub waiting_entities: u64,
+    pub slots_used: u64,
 }
 
 /// The median and the 95th percentile of a duration.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Percentiles {
-    pub(crate) p50_nanos: i64,
-    pub(crate) p95_nanos: i64,
+pub struct Percentiles {
+    pub p50_nanos: i64,
+    pub p95_nanos: i64,
 }
 
 impl Percentiles {
@@ -79,7 +79,7 @@ impl Percentiles {
 }
 
 impl Point {
-    pub(crate) fn ended(&self) -> u64 {
+    pub fn ended(&self) -> u64 {
         self.completed + self.failed + self.terminated
     }
 
@@ -104,7 +104,7 @@ impl Point {
 }
 
 impl HubView {
-    pub(crate) async fn series(&self, range: SeriesRange) -> Series {
+    pub async fn series(&self, range: SeriesRange) -> Series {
         let period = PERIODS[range as usize];
         let from = (Time::now().0 / period + 1 - SAMPLES as i64) * period;
         let reports =

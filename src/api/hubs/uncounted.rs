@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use durahub_engine::state::NamePattern;
 use durahub_proto::own::{self, WorkKind};
 use durahub_proto::peer::NamesOf;
 use futures::FutureExt as _;
@@ -12,13 +13,12 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::limits::REPORT_TIME;
-use crate::api::model::{HubView, InstanceStatus, ItemKind, OTHER_NAMES, StatusCounts, excerpt};
-use crate::engine::state::NamePattern;
+use crate::model::{HubView, InstanceStatus, ItemKind, OTHER_NAMES, StatusCounts, excerpt};
 
 /// Running work that has no permit of a limit. Its text is a warning for people.
-pub(crate) struct UncountedWork {
-    pub(crate) limit: own::Limit,
-    pub(crate) count: u64,
+pub struct UncountedWork {
+    pub limit: own::Limit,
+    pub count: u64,
     /// False if there may be more, for example because a node has not answered.
     is_complete: bool,
 }

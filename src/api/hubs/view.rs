@@ -5,26 +5,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_base::input::duration::milliseconds;
+use durahub_base::input::words::quote;
+use durahub_engine::HubId;
+use durahub_engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
+use durahub_engine::state::{CountsRecord, HubRecord};
 use durahub_proto::ErrorReason;
+use durahub_runtime::dispatch::reporting::names::figures::pattern_of;
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::policy::handlers::{Handlers, is_handler};
+use durahub_runtime::policy::hub_settings::HUB_SETTINGS;
+use durahub_runtime::policy::{InstancePolicy, idle_entities};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::instances::list::StateDetail;
-use crate::api::model::{HubView, InstanceStatus, SeriesRange, Time};
-use crate::api::pages::PAGE_MAX;
-use crate::api::{Api, read_partition};
-use crate::dispatch::reporting::names::figures::pattern_of;
-use crate::engine::HubId;
-use crate::engine::read::{self, COUNTED_NAMES_MAX, GetCounts, ListFilter};
-use crate::engine::state::{CountsRecord, HubRecord};
-use crate::input::duration::milliseconds;
-use crate::input::words::quote;
-use crate::partition::state_machine::EngineView;
-use crate::policy::handlers::{Handlers, is_handler};
-use crate::policy::hub_settings::HUB_SETTINGS;
-use crate::policy::{InstancePolicy, idle_entities};
+use crate::instances::list::StateDetail;
+use crate::model::{HubView, InstanceStatus, SeriesRange, Time};
+use crate::pages::PAGE_MAX;
+use crate::{Api, read_partition};
 
 /// Maximum number of pages that the node reads to group failures.
 const FAILURE_PAGES: usize = 10;
@@ -47,32 +47,32 @@ pub(crate) type FailuresKey = (HubId, SeriesRange, bool);
 /// A task hub.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct TaskHub {
-    pub(crate) name: String,
-    pub(crate) created_at: Time,
+pub struct TaskHub {
+    pub name: String,
+    pub created_at: Time,
     /// Retention of ended instances, by status.
-    pub(crate) retention: BTreeMap<InstanceStatus, Retention>,
+    pub retention: BTreeMap<InstanceStatus, Retention>,
     /// All settings by name, including the retention.
-    pub(crate) settings: BTreeMap<String, HubSetting>,
+    pub settings: BTreeMap<String, HubSetting>,
 }
 
 /// The value of a setting in one task hub.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HubSetting {
-    pub(crate) value: String,
+pub struct HubSetting {
+    pub value: String,
     /// Whether the value comes from the settings of the server.
-    pub(crate) is_default: bool,
+    pub is_default: bool,
 }
 
 /// Time for which a task hub keeps ended instances.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Retention {
+pub struct Retention {
     /// 0 means forever.
-    pub(crate) milliseconds: u64,
+    pub milliseconds: u64,
     /// Whether the time comes from the settings of the server, because the task hub has no time of its own.
-    pub(crate) is_default: bool,
+    pub is_default: bool,
 }
 
 impl TaskHub {
@@ -110,19 +110,19 @@ impl TaskHub {
 
 /// Numbers of orchestrations by status. A missing status means 0.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
-pub(crate) struct StatusCounts(BTreeMap<InstanceStatus, u64>);
+pub struct StatusCounts(BTreeMap<InstanceStatus, u64>);
 
 impl StatusCounts {
-    pub(crate) fn of(&self, status: InstanceStatus) -> u64 {
+    pub fn of(&self, status: InstanceStatus) -> u64 {
         self.0.get(&status).copied().unwrap_or(0)
     }
 
-    pub(crate) fn total(&self) -> u64 {
+    pub fn total(&self) -> u64 {
         self.0.values().sum()
     }
 
     /// Number of orchestrations that have not ended.
-    pub(crate) fn active(&self) -> u64 {
+    pub fn active(&self) -> u64 {
         self.0.iter().filter(|(status, _)| !status.has_ended()).map(|(_, count)| count).sum()
     }
 
@@ -143,55 +143,55 @@ impl StatusCounts {
 /// The numbers of the orchestrations in a task hub, including child orchestrations.
 #[derive(Clone, Debug, Serialize, ToSchema, Default)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HubCounts {
-    pub(crate) total: StatusCounts,
+pub struct HubCounts {
+    pub total: StatusCounts,
     /// Counts for the first 250 orchestrator names.
-    pub(crate) by_name: BTreeMap<String, StatusCounts>,
+    pub by_name: BTreeMap<String, StatusCounts>,
     /// Number of orchestrations that wait for a worker whose code fits their history.
-    pub(crate) held: u64,
+    pub held: u64,
     /// False after an upgrade, until the server has counted the instances that the older version has stored.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// Failed and terminated orchestrations, grouped by error type and name.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Failures {
+pub struct Failures {
     /// The largest group comes first.
-    pub(crate) groups: Vec<FailureGroup>,
+    pub groups: Vec<FailureGroup>,
     /// False if the groups contain only the newest instances, because more than 10,000 have failed.
-    pub(crate) is_complete: bool,
+    pub is_complete: bool,
 }
 
 /// Orchestrations with the same name that have ended with the same error type.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct FailureGroup {
-    pub(crate) status: InstanceStatus,
+pub struct FailureGroup {
+    pub status: InstanceStatus,
     /// Null for terminated instances.
-    pub(crate) error_type: Option<String>,
-    pub(crate) name: String,
-    pub(crate) count: u64,
-    pub(crate) last_at: Time,
-    pub(crate) last_instance_id: String,
+    pub error_type: Option<String>,
+    pub name: String,
+    pub count: u64,
+    pub last_at: Time,
+    pub last_instance_id: String,
     /// The five most frequent messages of the error, the most frequent first. Empty for the role viewer.
     #[serde(default)]
-    pub(crate) messages: Vec<FailureMessage>,
+    pub messages: Vec<FailureMessage>,
 }
 
 /// Error messages that differ only in numbers and ids.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct FailureMessage {
+pub struct FailureMessage {
     /// The beginning of one of these messages.
-    pub(crate) text: String,
-    pub(crate) count: u64,
+    pub text: String,
+    pub count: u64,
 }
 
 impl FailureMessage {
     /// Returns the word of a filter that finds these messages, such as `message:"no room for"*today`. It also finds longer
     /// messages that contain the same words. `None` if the messages have only numbers and ids.
-    pub(crate) fn filter_word(&self) -> Option<String> {
+    pub fn filter_word(&self) -> Option<String> {
         let (pattern, mut parts) = (compared_part(&self.text), Vec::new());
         for phrase in pattern.split('*').map(str::trim).filter(|it| !it.is_empty()) {
             match self.text.contains(phrase) {
@@ -244,20 +244,20 @@ impl Tally {
 
 impl Api {
     /// Returns the task hubs that this node knows, in the order of their names. Needs no quorum.
-    pub(crate) fn known_hubs(&self) -> Vec<TaskHub> {
+    pub fn known_hubs(&self) -> Vec<TaskHub> {
         let policy = self.0.settings.policy.get();
         let hubs = self.0.metadata.read_stale(|rows| read::hubs(&EngineView(rows)));
         hubs.iter().map(|(name, hub)| TaskHub::of(name, hub, &policy)).collect()
     }
 
     /// Whether clients may create and delete task hubs.
-    pub(crate) fn allows_hub_calls(&self) -> bool {
+    pub fn allows_hub_calls(&self) -> bool {
         self.0.settings.hub_calls
     }
 }
 
 impl HubView {
-    pub(crate) fn settings(&self) -> Result<TaskHub, Status> {
+    pub fn settings(&self) -> Result<TaskHub, Status> {
         let record =
             self.api.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), &self.name));
         let record = record.ok_or_else(|| {
@@ -266,12 +266,12 @@ impl HubView {
         Ok(TaskHub::of(&self.name, &record, &self.api.0.settings.policy.get()))
     }
 
-    pub(crate) fn handlers(&self) -> Result<Vec<Handlers>, Status> {
+    pub fn handlers(&self) -> Result<Vec<Handlers>, Status> {
         let settings = self.settings()?.settings.into_iter();
         Ok(Handlers::list(settings.map(|(name, it)| (name, it.value))))
     }
 
-    pub(crate) async fn counts(&self) -> Result<HubCounts, Status> {
+    pub async fn counts(&self) -> Result<HubCounts, Status> {
         let reads = self
             .api
             .0
@@ -295,10 +295,7 @@ impl HubView {
 
     /// Groups the failed instances of the last hour or day. Reading thousands takes seconds, so a first call then gets only
     /// the newest ones, and later calls get a result that can be a minute old.
-    pub(crate) async fn recent_failures(
-        &self,
-        range: SeriesRange,
-    ) -> Result<Arc<Failures>, Status> {
+    pub async fn recent_failures(&self, range: SeriesRange) -> Result<Arc<Failures>, Status> {
         let key = (self.id, range, self.shows_payloads);
         let newest = self.clone().read_recent_failures(range, 1, NEWEST_FAILURES);
         let newest = self.shared().newest_failures.get(key, newest).await?;
@@ -323,11 +320,7 @@ impl HubView {
     }
 
     /// Groups the failed and terminated instances that match a filter, and have ended after `since`.
-    pub(crate) async fn failures(
-        &self,
-        query: &str,
-        since: Option<Time>,
-    ) -> Result<Failures, Status> {
+    pub async fn failures(&self, query: &str, since: Option<Time>) -> Result<Failures, Status> {
         let since = since.map(|since| format!(" ended:{since}..")).unwrap_or_default();
         let mut list = self.parse_filter(&format!("{query}{since}"), Time::now())?;
         let bad =
@@ -377,7 +370,7 @@ impl HubView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::instances::filter;
+    use crate::instances::filter;
 
     #[test]
     fn the_filter_of_a_message_finds_those_with_other_ids() {

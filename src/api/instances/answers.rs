@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_engine::InstanceKey;
+use durahub_engine::command::DeliveredAnswer;
+use durahub_engine::read::{GetHead, GetRequestKey, GetState};
+use durahub_engine::state::{KeyKind, KeyRecord};
 use durahub_proto::ErrorReason;
 use futures::FutureExt as _;
 use serde::{Deserialize, Serialize};
@@ -9,29 +14,24 @@ use tonic::{Code, Status};
 use utoipa::ToSchema;
 
 use super::started_run::StartedRun;
-use crate::admission::throttle::RequestReservation;
-use crate::api::model::{Failure, HubView, Instance, excerpt};
-use crate::api::{Api, PortState, WaitCondition, read_partition};
-use crate::engine::InstanceKey;
-use crate::engine::command::DeliveredAnswer;
-use crate::engine::read::{GetHead, GetRequestKey, GetState};
-use crate::engine::state::{KeyKind, KeyRecord};
+use crate::model::{Failure, HubView, Instance, excerpt};
+use crate::{Api, PortState, WaitCondition, read_partition};
 
 /// A call of an entity's operation.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct EntityCall {
-    pub(crate) entity_id: String,
+pub struct EntityCall {
+    pub entity_id: String,
     /// Random, or a hash of the header `Idempotency-Key`.
-    pub(crate) call_id: String,
-    pub(crate) status: CallStatus,
+    pub call_id: String,
+    pub status: CallStatus,
     /// The result of a completed operation.
-    pub(crate) output: Option<String>,
+    pub output: Option<String>,
     /// The error of a failed operation.
-    pub(crate) failure: Option<Failure>,
+    pub failure: Option<Failure>,
     /// Size of the output in bytes, also if it is hidden.
     #[serde(skip)]
-    pub(crate) output_bytes: Option<usize>,
+    pub output_bytes: Option<usize>,
     /// Set if the partition may evict the answer after its delivery.
     #[serde(skip)]
     evictable: Option<DeliveredAnswer>,
@@ -40,7 +40,7 @@ pub(crate) struct EntityCall {
 /// Status of a call. `waiting`: the operation is queued, or a worker is executing it.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum CallStatus {
+pub enum CallStatus {
     Waiting,
     Completed,
     Failed,
@@ -49,13 +49,13 @@ pub(crate) enum CallStatus {
 /// An event that the server has accepted.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct SentEvent {
-    pub(crate) instance_id: String,
+pub struct SentEvent {
+    pub instance_id: String,
     /// Whether this event has started the orchestration.
-    pub(crate) has_started: bool,
+    pub has_started: bool,
     /// Sentences about effects that the sender may not expect, such as dropped events. Missing if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 fn no_call(query: &GetRequestKey) -> Status {
@@ -69,7 +69,7 @@ fn no_call(query: &GetRequestKey) -> Status {
 impl HubView {
     /// Returns an orchestration as soon as it has ended. `None` if the time is over first, or if the node stops. With `run`, an
     /// orchestration that has replaced this run counts as missing.
-    pub(crate) async fn result(
+    pub async fn result(
         &self,
         id: &str,
         run: Option<&StartedRun>,
@@ -90,7 +90,7 @@ impl HubView {
     }
 
     /// Like [`HubView::result`], but returns the present state. `None` if that cannot be read within `time`.
-    pub(crate) async fn present_state(
+    pub async fn present_state(
         &self,
         id: &str,
         run: Option<&StartedRun>,
@@ -110,12 +110,7 @@ impl HubView {
     }
 
     /// Returns a call. While it has no answer, waits up to `time`.
-    pub(crate) async fn call(
-        &self,
-        entity: &str,
-        id: &str,
-        time: Duration,
-    ) -> Result<EntityCall, Status> {
+    pub async fn call(&self, entity: &str, id: &str, time: Duration) -> Result<EntityCall, Status> {
         let query = self.query_call(entity, id)?;
         // A short wait can end before its first read, so this read decides whether the call exists and has its answer.
         let partition = self.api.0.partitions.of(self.id, &query.at.instance);
@@ -132,7 +127,7 @@ impl HubView {
 
     /// Like [`HubView::call`], for a call that was just accepted. An error would make the caller think that it was not,
     /// so a failed read counts as a call that still waits.
-    pub(crate) async fn accepted_call(
+    pub async fn accepted_call(
         &self,
         entity: &str,
         id: &str,
@@ -152,7 +147,7 @@ impl HubView {
     }
 
     /// Whether the node has begun to stop.
-    pub(crate) fn is_stopping(&self) -> bool {
+    pub fn is_stopping(&self) -> bool {
         *self.api.0.port.borrow() != PortState::Open
     }
 
@@ -195,7 +190,7 @@ impl HubView {
 
 impl Api {
     /// Notes that the caller gets this answer now.
-    pub(crate) fn deliver_answer(&self, mut call: EntityCall) -> EntityCall {
+    pub fn deliver_answer(&self, mut call: EntityCall) -> EntityCall {
         if let Some(answer) = call.evictable.take() {
             self.add_delivered_answer(answer);
         }

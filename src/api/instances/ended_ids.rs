@@ -7,27 +7,27 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_engine::command::{Feature, ReadTime};
+use durahub_engine::read::{ListFilter, ListInstances, ListOrder};
+use durahub_engine::time::nanos;
+use durahub_engine::{Command, HubId, ListCursor, Reply};
 use durahub_proto::{Text, wire};
+use durahub_runtime::partition::state_machine::Partition;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
 use super::list::statuses;
-use crate::admission::throttle::RequestReservation;
-use crate::api::pages::{Page, PageToken, page_size};
-use crate::api::{Api, propose};
-use crate::engine::command::{Feature, ReadTime};
-use crate::engine::read::{ListFilter, ListInstances, ListOrder};
-use crate::engine::time::nanos;
-use crate::engine::{Command, HubId, ListCursor, Reply};
-use crate::partition::state_machine::Partition;
+use crate::pages::{Page, PageToken, page_size};
+use crate::{Api, propose};
 
 /// A page waits at most this long for a leader whose clock is behind. Later pages have the ends that this clock has not reached.
 const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 impl Api {
     /// Each page with ids has a key, also the last one (R2.83).
-    pub(crate) async fn list_ids(
+    pub async fn list_ids(
         &self,
         hub: HubId,
         request: wire::ListInstanceIdsRequest,

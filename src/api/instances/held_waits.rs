@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use durahub_engine::state::Hold;
+use durahub_engine::{HubId, InstanceKey, InstanceRecord, read};
 use durahub_proto::{ErrorReason, Text};
+use durahub_runtime::partition::state_machine::EngineView;
+use durahub_runtime::policy::failures;
 use tonic::Status;
 
-use crate::api::Api;
-use crate::engine::state::Hold;
-use crate::engine::{HubId, InstanceKey, InstanceRecord, read};
-use crate::partition::state_machine::EngineView;
-use crate::policy::failures;
+use crate::Api;
 
 /// A hold wakes no waiting call, so each one looks for it at this interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -26,7 +26,7 @@ const ANCESTORS_MAX: usize = 64;
 const TEXT_BYTES: usize = 2000;
 
 impl Api {
-    pub(crate) fn fail_waits_on_hold(&self) {
+    pub fn fail_waits_on_hold(&self) {
         self.0.fails_waits_on_hold.store(true, Ordering::Relaxed);
     }
 

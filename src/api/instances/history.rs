@@ -7,18 +7,18 @@
 
 use std::collections::VecDeque;
 
+use durahub_base::admission::throttle::{RequestReservation, ResponseReservation};
+use durahub_engine::read::{GetHead, GetHistoryPart};
+use durahub_engine::{HubId, InstanceKey};
 use durahub_proto::{ErrorReason, Text, wire};
+use durahub_runtime::dispatch::history_cache::HistoryCache;
+use durahub_runtime::partition::state_machine::Partition;
+use durahub_runtime::policy::past_inputs::omit_inputs;
 use futures::stream::{self, Stream};
 use prost::Message as _;
 use tonic::Status;
 
-use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::api::{Api, open_partition, read_partition, status};
-use crate::dispatch::history_cache::HistoryCache;
-use crate::engine::read::{GetHead, GetHistoryPart};
-use crate::engine::{HubId, InstanceKey};
-use crate::partition::state_machine::Partition;
-use crate::policy::past_inputs::omit_inputs;
+use crate::{Api, open_partition, read_partition, status};
 
 /// Maximum size of a history chunk with several events, in bytes (R2.92). A chunk with one event can be larger.
 const CHUNK: usize = 256 * 1024;
@@ -64,7 +64,7 @@ impl Api {
     /// Streams the history of an orchestration's current generation. Each restart and each continue-as-new begins a new
     /// generation. The stream is empty if the orchestration does not exist (R2.93) or if `executionId` names another
     /// generation (R2.95), unless that generation is still stored.
-    pub(crate) async fn history(
+    pub async fn history(
         &self,
         hub: HubId,
         request: wire::StreamInstanceHistoryRequest,

@@ -4,30 +4,28 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
+use durahub_engine::read::{GetHeldTurn, GetHolds, excerpt};
+use durahub_engine::state;
+use durahub_engine::{HubId, InstanceKey, InstanceRecord};
+use durahub_runtime::policy::hub_settings;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::waiting_reasons::for_time;
-
-use crate::api::model::{Failure, HubView, InstanceStatus, Time, WaitingFor, WaitingReason};
-use crate::api::{Api, read_partition};
-use crate::engine::read::{GetHeldTurn, GetHolds, excerpt};
-use crate::engine::state;
-
-use crate::engine::{HubId, InstanceKey, InstanceRecord};
-use crate::policy::hub_settings;
+use crate::model::{Failure, HubView, InstanceStatus, Time, WaitingFor, WaitingReason};
+use crate::{Api, read_partition};
 
 /// Why an orchestration waits for other code. Its events stay queued.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Hold {
-    pub(crate) since: Time,
+pub struct Hold {
+    pub since: Time,
     /// True if the setting `hold-on` lists the error. Otherwise the code does not fit the history.
-    pub(crate) is_bug: bool,
+    pub is_bug: bool,
     /// The error of the last try.
-    pub(crate) failure: Failure,
+    pub failure: Failure,
 }
 
 impl Hold {
@@ -47,37 +45,37 @@ impl Hold {
 /// The turn for which an orchestration is held.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HeldTurn {
+pub struct HeldTurn {
     /// The new events of the turn, as the protocol of the SDKs encodes them, in Base64. Empty unless the orchestration is held. A
     /// suspended one has no turn either.
-    pub(crate) new_events: Vec<String>,
+    pub new_events: Vec<String>,
     /// The history that these events follow.
-    pub(crate) execution_id: String,
+    pub execution_id: String,
     /// Number of the events in this history.
-    pub(crate) history_events: u32,
+    pub history_events: u32,
     /// The setting `hold-on` of the task hub.
-    pub(crate) hold_on: String,
+    pub hold_on: String,
 }
 
 /// The orchestrations of one name that are held with the same type of error.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HeldInstances {
+pub struct HeldInstances {
     #[serde(skip)]
-    pub(crate) name: String,
+    pub name: String,
     /// The type without its module.
-    pub(crate) error_type: String,
-    pub(crate) count: u64,
+    pub error_type: String,
+    pub count: u64,
     /// See the field `hold` of an instance.
-    pub(crate) is_bug: bool,
+    pub is_bug: bool,
     /// One of the instances, and the beginning of its error's message.
-    pub(crate) instance_id: String,
-    pub(crate) error_message: Option<String>,
+    pub instance_id: String,
+    pub error_message: Option<String>,
 }
 
 impl HeldInstances {
     /// What the user must do.
-    pub(crate) fn remedy(&self) -> &'static str {
+    pub fn remedy(&self) -> &'static str {
         if self.is_bug { "deploy a fix" } else { "roll the deploy back" }
     }
 }
@@ -106,7 +104,7 @@ impl HubView {
         groups
     }
 
-    pub(crate) async fn held_turn(&self, id: &str) -> Result<HeldTurn, Status> {
+    pub async fn held_turn(&self, id: &str) -> Result<HeldTurn, Status> {
         let query = GetHeldTurn { at: InstanceKey::new(self.id, id), now: self.api.now() };
         let turn = read_partition(self.api.0.partitions.of(self.id, id), query).await?;
         let hub = self.api.read_hub(&self.name).await?.unwrap_or_default();

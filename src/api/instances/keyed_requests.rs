@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use durahub_base::input::json_value;
+use durahub_engine::command::{CallEntity, Keyed, RequestKey, SendEvent};
+use durahub_engine::state::KeyKind;
+use durahub_engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 use durahub_proto::{Text, wire};
 use prost::Message as _;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
-use crate::api::{Api, status};
-use crate::engine::command::{CallEntity, Keyed, RequestKey, SendEvent};
-use crate::engine::state::KeyKind;
-use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
-use crate::input::json_value;
+use crate::{Api, status};
 
-pub(crate) use durahub_proto::KEY_HEADER;
+pub use durahub_proto::KEY_HEADER;
 
 /// Lifetime of the key that the server creates for a call without one. The caller needs it only to fetch the answer.
 const GENERATED_KEY_LIFETIME: Duration = Duration::from_secs(600);
@@ -31,17 +31,17 @@ const KEYED_ID_BYTES: usize = 900;
 
 /// The key with which a client recognizes its request.
 #[derive(Clone, Debug)]
-pub(crate) struct IdempotencyKey {
+pub struct IdempotencyKey {
     id: String,
     /// The id for the same key with or without quotes. The standard's draft has them, and most clients omit them.
     other_id: String,
     kind: KeyKind,
     /// Replaces the setting `retention.idempotency_keys`.
-    pub(crate) lifetime: Option<Duration>,
+    pub lifetime: Option<Duration>,
 }
 
 impl IdempotencyKey {
-    pub(crate) fn new(key: &[u8]) -> Result<IdempotencyKey, Status> {
+    pub fn new(key: &[u8]) -> Result<IdempotencyKey, Status> {
         // With an unset variable in a script, all requests would have the same key, or none.
         if key.trim_ascii().is_empty() {
             return Err(Status::invalid_argument(
@@ -64,7 +64,7 @@ impl IdempotencyKey {
 }
 
 /// Returns 32 hexadecimal digits that depend only on a key.
-pub(crate) fn id_from_key(key: &[u8]) -> String {
+pub fn id_from_key(key: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&hash(key))
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn with_key(
 
 impl Api {
     /// Returns the key for a change.
-    pub(crate) fn call_key(
+    pub fn call_key(
         &self,
         key: IdempotencyKey,
         kind: &str,
@@ -115,7 +115,7 @@ impl Api {
     }
 
     /// Raises an event for a client of the SDKs, which expects success if the instance has ended (R2.43).
-    pub(crate) async fn raise_once(
+    pub async fn raise_once(
         &self,
         hub: HubId,
         request: wire::RaiseEventRequest,

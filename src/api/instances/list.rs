@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_engine::read::{
+    GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
+};
+use durahub_engine::time::nanos;
+use durahub_engine::{HubId, ListCursor};
 use durahub_proto::{Text, wire};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use prost::Message;
 use tonic::{Response, Status};
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::model::{HubView, Instance, InstanceStatus};
-use crate::api::pages::{Page, PageToken, Slice, SliceQuery, page_size};
-use crate::api::{Api, read_partition};
-use crate::engine::read::{
-    GetListedStates, ListFilter, ListInstances, ListNotes, ListOrder, ListSlice,
-};
-use crate::engine::time::nanos;
-use crate::engine::{HubId, ListCursor};
+use crate::model::{HubView, Instance, InstanceStatus};
+use crate::pages::{Page, PageToken, Slice, SliceQuery, page_size};
+use crate::{Api, read_partition};
 
 /// Maximum number of instance states that one read requests: 64 without payloads, 4 with payloads.
 const STATES: [usize; 2] = [64, 4];
@@ -54,15 +54,15 @@ impl From<ListRow> for wire::OrchestrationState {
 }
 
 /// A handler that a person must repair or waive.
-pub(crate) struct DueHandler {
-    pub(crate) instance_id: String,
+pub struct DueHandler {
+    pub instance_id: String,
     /// `Failed`, or `Terminated` if the handler undoes.
-    pub(crate) status: InstanceStatus,
+    pub status: InstanceStatus,
 }
 
 impl HubView {
     /// Returns the due handlers of the instances on a page, by the ids of these instances. Omits those that it cannot read.
-    pub(crate) async fn due_handlers_of(&self, page: &[Instance]) -> BTreeMap<String, DueHandler> {
+    pub async fn due_handlers_of(&self, page: &[Instance]) -> BTreeMap<String, DueHandler> {
         // A task hub that has never had a rule needs no read.
         if self.end_rules().revision == 0 {
             return BTreeMap::new();
@@ -88,7 +88,7 @@ impl HubView {
 
 impl Api {
     /// Returns a page of orchestrations with their states.
-    pub(crate) async fn query(
+    pub async fn query(
         &self,
         hub: HubId,
         request: wire::QueryInstancesRequest,
@@ -122,7 +122,7 @@ impl Api {
     }
 
     /// Reads a page of orchestrations with their states.
-    pub(in crate::api) async fn read_states<T: Message + From<ListRow>>(
+    pub(crate) async fn read_states<T: Message + From<ListRow>>(
         &self,
         list: ListFilter,
         newest_first: bool,

@@ -4,7 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_base::input::choice::most_similar;
+use durahub_base::input::words::{clean, key_and_value, quote, words};
+use durahub_engine::read::{
+    CountByName, CountRuns, ListFilter, ListInstances, TextCondition, TextField,
+};
 use durahub_proto::wire::OrchestrationStatus;
+use durahub_runtime::policy::hub_settings::{KEEP_GENERATIONS, kept_generations};
 use futures::FutureExt as _;
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
@@ -14,16 +20,10 @@ use utoipa::ToSchema;
 
 use super::filter;
 use super::list::StateDetail;
-use crate::api::hub_settings::change_of;
-use crate::api::model::{HubView, Instance, InstanceStatus, Time, excerpt, short_error_type};
-use crate::api::pages::{PAGE_MAX, PageToken};
-use crate::api::read_partition;
-use crate::engine::read::{
-    CountByName, CountRuns, ListFilter, ListInstances, TextCondition, TextField,
-};
-use crate::input::choice::most_similar;
-use crate::input::words::{clean, key_and_value, quote, words};
-use crate::policy::hub_settings::{KEEP_GENERATIONS, kept_generations};
+use crate::hub_settings::change_of;
+use crate::model::{HubView, Instance, InstanceStatus, Time, excerpt, short_error_type};
+use crate::pages::{PAGE_MAX, PageToken};
+use crate::read_partition;
 
 /// Maximum number of pages that one count reads.
 const COUNTED_PAGES: usize = 20;
@@ -37,19 +37,19 @@ const SAMPLE: usize = 200;
 /// The number of orchestrations that match a filter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Count {
-    pub(crate) count: u64,
+pub struct Count {
+    pub count: u64,
     /// Null if the count is complete. Otherwise, pass this value as `page`, and add the next count.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 impl HubView {
-    pub(crate) async fn count(&self, query: &str, page: &str) -> Result<Count, Status> {
+    pub async fn count(&self, query: &str, page: &str) -> Result<Count, Status> {
         self.count_pages(query, page, COUNTED_PAGES).await
     }
 
     /// Like [`HubView::count`], but cheap enough for a page that updates itself.
-    pub(crate) async fn recent_count(&self, query: &str) -> Result<Arc<Count>, Status> {
+    pub async fn recent_count(&self, query: &str) -> Result<Arc<Count>, Status> {
         // A stored count must not bypass the check of the caller's role.
         self.parse_filter(query, Time::now())?;
         let read = async {
@@ -103,10 +103,7 @@ impl HubView {
     }
 
     /// Counts the ended instances, the replaced runs and the entities that retention would purge at once because these settings shorten it.
-    pub(crate) async fn count_expiring(
-        &self,
-        values: &BTreeMap<String, String>,
-    ) -> Result<Count, Status> {
+    pub async fn count_expiring(&self, values: &BTreeMap<String, String>) -> Result<Count, Status> {
         use InstanceStatus::{Completed, Failed, Terminated};
         let change = change_of(&self.name, values).map_err(Status::invalid_argument)?;
         let new = change.retention;
@@ -131,7 +128,7 @@ impl HubView {
     }
 
     /// Returns the old and the new number of kept generations, if these settings lower it.
-    pub(crate) async fn fewer_generations(
+    pub async fn fewer_generations(
         &self,
         values: &BTreeMap<String, String>,
     ) -> Result<Option<(u32, u32)>, Status> {
@@ -155,7 +152,7 @@ impl HubView {
     }
 
     /// Returns sentences about the words of a filter. For an empty list, they name near matches.
-    pub(crate) async fn filter_notes(&self, query: &str, is_empty: bool) -> Vec<String> {
+    pub async fn filter_notes(&self, query: &str, is_empty: bool) -> Vec<String> {
         let mut notes = Vec::new();
         if !is_empty {
             return notes;
@@ -187,7 +184,7 @@ impl HubView {
     }
 
     /// Returns the words that match no recent instance, each with a similar word that does.
-    pub(crate) async fn near_matches(&self, query: &str) -> Vec<(String, String)> {
+    pub async fn near_matches(&self, query: &str) -> Vec<(String, String)> {
         let (query, mut found, mut samples) = (clean(query), Vec::new(), BTreeMap::new());
         for word in words(&query) {
             let condition =

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use durahub_engine::InstanceKey;
+use durahub_engine::state::{entity_id, is_entity};
 use futures::FutureExt as _;
 use tonic::Status;
 
 use super::waits::read_tag;
-use crate::api::model::{EntityDetails, HubView, Instance};
-use crate::api::{open_partition, status};
-use crate::engine::InstanceKey;
-use crate::engine::state::{entity_id, is_entity};
-pub(crate) use crate::partition::change_tag::ChangeTag;
+use crate::model::{EntityDetails, HubView, Instance};
+use crate::{open_partition, status};
+pub use durahub_runtime::partition::change_tag::ChangeTag;
 
 /// An answer for whose change a caller can wait.
-pub(crate) trait Watched: Sized {
+pub trait Watched: Sized {
     /// Returns the stored form of an id. `None` if nothing of this kind can have the id.
     fn stored_id(id: &str) -> Option<String>;
 
@@ -61,7 +61,7 @@ impl Watched for EntityDetails {
 
 impl HubView {
     /// Returns the current tag of an orchestration or an entity. `id` has its stored form.
-    pub(crate) async fn change_tag(&self, id: &str) -> Result<ChangeTag, Status> {
+    pub async fn change_tag(&self, id: &str) -> Result<ChangeTag, Status> {
         let reader = open_partition(self.api.0.partitions.of(self.id, id)).await?;
         read_tag(reader, &InstanceKey::new(self.id, id), self.shows_payloads)
             .await
@@ -69,7 +69,7 @@ impl HubView {
     }
 
     /// Waits for another tag. Returns `false` if the time is over first, or if the node stops.
-    pub(crate) async fn changes_within(
+    pub async fn changes_within(
         &self,
         id: &str,
         tag: ChangeTag,

@@ -1,19 +1,19 @@
 //! Operations on orchestrations (contract sections 2.1 to 2.6).
 
+use durahub_base::admission::throttle::{RequestReservation, ResponseReservation};
+use durahub_engine::command::{Feature, RaiseEvent, RequestKey, Resume, Start, Suspend, Terminate};
+use durahub_engine::read::{GetState, StateAnswer};
+use durahub_engine::state::is_entity;
+use durahub_engine::{Command, HubId, InstanceKey, Reply};
 use durahub_proto::wire;
 use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::keyed_requests::with_key;
-use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::api::{Api, open_partition, status};
-use crate::engine::command::{Feature, RaiseEvent, RequestKey, Resume, Start, Suspend, Terminate};
-use crate::engine::read::{GetState, StateAnswer};
-use crate::engine::state::is_entity;
-use crate::engine::{Command, HubId, InstanceKey, Reply};
+use crate::{Api, open_partition, status};
 
 impl Api {
-    pub(crate) async fn start(
+    pub async fn start(
         &self,
         hub: HubId,
         mut request: wire::CreateInstanceRequest,
@@ -68,7 +68,7 @@ impl Api {
         self.limits().check_start(request).map_err(Status::invalid_argument)
     }
 
-    pub(crate) async fn get(
+    pub async fn get(
         &self,
         hub: HubId,
         request: &wire::GetInstanceRequest,
@@ -88,11 +88,7 @@ impl Api {
         state_response(answer.map_err(status::from_cluster_error)?, reserved, limit)
     }
 
-    pub(crate) async fn raise(
-        &self,
-        hub: HubId,
-        request: wire::RaiseEventRequest,
-    ) -> Result<(), Status> {
+    pub async fn raise(&self, hub: HubId, request: wire::RaiseEventRequest) -> Result<(), Status> {
         self.check_event(&request)?;
         let instance = request.instance_id.clone();
         let command = Command::RaiseEvent(RaiseEvent { hub, request });
@@ -109,7 +105,7 @@ impl Api {
         self.check_payload("input", request.input.as_ref())
     }
 
-    pub(crate) async fn terminate(
+    pub async fn terminate(
         &self,
         hub: HubId,
         request: wire::TerminateRequest,
@@ -122,7 +118,7 @@ impl Api {
         self.change(hub, &instance, command, "instance termination requested").await
     }
 
-    pub(crate) async fn suspend(
+    pub async fn suspend(
         &self,
         hub: HubId,
         request: wire::SuspendRequest,
@@ -135,7 +131,7 @@ impl Api {
         self.change(hub, &instance, command, "instance suspended").await
     }
 
-    pub(crate) async fn resume(
+    pub async fn resume(
         &self,
         hub: HubId,
         request: wire::ResumeRequest,

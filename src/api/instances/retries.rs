@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use durahub_base::clock::rough_duration;
+use durahub_engine::command::EndBackoffs;
+use durahub_engine::read::{self, ListRetries, RetriedStep, RetryProgress};
+use durahub_engine::state::NamePattern;
+use durahub_engine::{Command, HubId};
+use durahub_runtime::partition::state_machine::{EngineView, Partition};
+use durahub_runtime::policy::retries::has_rule;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::waiting_reasons::time_in_text;
-use crate::api::model::{HubView, MINUTE, Time, short_error_type};
-use crate::api::{Api, propose, read_partition};
-use crate::clock::rough_duration;
-use crate::engine::command::EndBackoffs;
-use crate::engine::read::{self, ListRetries, RetriedStep, RetryProgress};
-use crate::engine::state::NamePattern;
-use crate::engine::{Command, HubId};
-use crate::partition::state_machine::{EngineView, Partition};
-use crate::policy::retries::has_rule;
+use crate::model::{HubView, MINUTE, Time, short_error_type};
+use crate::{Api, propose, read_partition};
 
 /// An activity is a problem after it has failed for this time. The alert `DurahubActivityKeepsFailing` has the same time.
 const LONG_RETRY: i64 = 60 * MINUTE;
@@ -24,20 +24,20 @@ const LONG_RETRY: i64 = 60 * MINUTE;
 /// How far the server has come with the retries of an activity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ServerRetries {
+pub struct ServerRetries {
     /// Number of the failed attempts.
-    pub(crate) failures: u32,
+    pub failures: u32,
     /// Time of the first failure.
-    pub(crate) since: Time,
+    pub since: Time,
     /// End of the backoff. Null while the next attempt waits for a worker, or runs.
-    pub(crate) next_attempt_at: Option<Time>,
+    pub next_attempt_at: Option<Time>,
     /// Whether a timer has fired, and the next attempt waits for the orchestrator's answer to it.
     #[serde(default)]
-    pub(crate) is_held: bool,
+    pub is_held: bool,
     /// Type of the last attempt's innermost error.
-    pub(crate) error_type: String,
+    pub error_type: String,
     /// The same for people. The wording can change.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl ServerRetries {
@@ -60,7 +60,7 @@ impl ServerRetries {
     }
 
     /// Returns a text such as "has failed 14 times since 02:10 (ConnectionError); next attempt in 3 min".
-    pub(crate) fn describe(&self, since: &str) -> String {
+    pub fn describe(&self, since: &str) -> String {
         let mut text = match self.failures {
             1 => format!("has failed once, at {since}"),
             count => format!("has failed {count} times since {since}"),
@@ -80,18 +80,18 @@ impl ServerRetries {
 
 /// The activities of one name that have failed for a long time.
 #[derive(Clone, Debug)]
-pub(crate) struct LongRetries {
-    pub(crate) name: String,
-    pub(crate) count: u64,
+pub struct LongRetries {
+    pub name: String,
+    pub count: u64,
     /// Whether there may be more than `count`.
-    pub(crate) has_more: bool,
+    pub has_more: bool,
     /// The oldest first failure.
-    pub(crate) since: Time,
+    pub since: Time,
 }
 
 impl HubView {
     /// Whether a limit of the task hub lets the server retry activities.
-    pub(crate) fn has_retry_rule(&self) -> bool {
+    pub fn has_retry_rule(&self) -> bool {
         let metadata = &self.api.0.metadata;
         let limits =
             metadata.read_stale(|rows| read::work_limits(&EngineView(rows)).remove(&self.id));

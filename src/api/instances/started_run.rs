@@ -3,13 +3,12 @@
 //! A start waits for the price of one item, and another start replaces the instance with nine items. The first caller must not
 //! get the price of nine. Continue-as-new and repairs change the execution id, but the run stays the same.
 
+use durahub_engine::state::{EarlierExecution, InstanceRecord};
 use durahub_proto::wire::OrchestrationStatus;
-
-use crate::engine::state::{EarlierExecution, InstanceRecord};
 
 /// The orchestration that one start has created.
 #[derive(Clone, Debug)]
-pub(crate) struct StartedRun {
+pub struct StartedRun {
     mark: Mark,
     /// One execution of the run.
     execution_id: String,

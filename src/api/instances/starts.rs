@@ -6,6 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use durahub_base::input::payload;
+use durahub_engine::command::{RequestKey, SendEvent, Start};
+use durahub_engine::read::{GetHead, GetRequestKey};
+use durahub_engine::state::KeyRecord;
+use durahub_engine::{InstanceKey, Rejection, Reply};
 use durahub_proto::{ErrorReason, Text, wire};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -14,49 +19,44 @@ use utoipa::ToSchema;
 
 use super::keyed_requests::{IdempotencyKey, hash, normalize};
 use super::started_run::StartedRun;
-use crate::api::changes::Done;
-use crate::api::model::{HubView, Instance, InstanceStatus, SentEvent, Time};
-use crate::api::{read_partition, status};
-use crate::engine::command::{RequestKey, SendEvent, Start};
-use crate::engine::read::{GetHead, GetRequestKey};
-use crate::engine::state::KeyRecord;
-use crate::engine::{InstanceKey, Rejection, Reply};
-use crate::input::payload;
+use crate::changes::Done;
+use crate::model::{HubView, Instance, InstanceStatus, SentEvent, Time};
+use crate::{read_partition, status};
 
 /// A request to start an orchestration.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[serde(expecting = r#"an object such as {"name": "Order"}"#)]
-pub(crate) struct StartRequest {
+pub struct StartRequest {
     /// Name of the orchestrator.
     #[schema(example = "OrderFlow", min_length = 1)]
-    pub(crate) name: String,
+    pub name: String,
     /// The input as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
-    pub(crate) version: Option<String>,
+    pub input: Option<String>,
+    pub version: Option<String>,
     /// The orchestration does not run before this time.
-    pub(crate) scheduled_start_at: Option<Time>,
+    pub scheduled_start_at: Option<Time>,
     #[serde(default)]
-    pub(crate) tags: BTreeMap<String, String>,
+    pub tags: BTreeMap<String, String>,
     /// Replaces an existing instance with the same id if it has one of these statuses. Default: none.
     #[serde(default)]
-    pub(crate) replace: Vec<InstanceStatus>,
+    pub replace: Vec<InstanceStatus>,
     /// For an event: it starts only an instance that does not exist. An instance that has ended refuses the event with 409.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) only_if_missing: bool,
+    pub only_if_missing: bool,
 }
 
 /// An external event.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct EventRequest {
+pub struct EventRequest {
     /// The data as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
     /// Starts the orchestration first, if it does not exist or has completed. After a failure or a termination, a new instance
     /// needs this status in `replace`.
-    pub(crate) start: Option<StartRequest>,
+    pub start: Option<StartRequest>,
 }
 
 impl StartRequest {
@@ -105,12 +105,12 @@ fn value_hash(request: &wire::CreateInstanceRequest) -> Bytes {
     hash(&content.encode_to_vec())
 }
 
-pub(crate) struct StartedInstance {
-    pub(crate) instance_id: String,
+pub struct StartedInstance {
+    pub instance_id: String,
     /// Whether an earlier, equal request has already started it.
-    pub(crate) is_repeated: bool,
+    pub is_repeated: bool,
     /// `None` if the instance was deleted or replaced after that earlier request.
-    pub(crate) run: Option<StartedRun>,
+    pub run: Option<StartedRun>,
 }
 
 pub(crate) async fn start(

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use durahub_base::input::choice::deserialize_by_name;
+use durahub_engine::read::{
+    GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField,
+};
+use durahub_engine::{InstanceKey, ListCursor};
 use durahub_proto::wire::{self, OrchestrationStatus};
 use durahub_proto::{ErrorReason, Text};
 use futures::FutureExt as _;
@@ -15,12 +20,9 @@ use super::filter;
 use super::list::{ListRow, StateDetail};
 use super::retries::ServerRetries;
 use super::waiting_reasons::time_in_text;
-use crate::api::model::{Ending, Hold, HubView, Time, excerpt};
-use crate::api::pages::{Page, PageToken};
-use crate::api::read_partition;
-use crate::engine::read::{GetState, ListFilter, ListInstances, ListOrder, StateAnswer, TextField};
-use crate::engine::{InstanceKey, ListCursor};
-use crate::input::choice::deserialize_by_name;
+use crate::model::{Ending, Hold, HubView, Time, excerpt};
+use crate::pages::{Page, PageToken};
+use crate::read_partition;
 
 /// A page that reads more rows belongs to a long search.
 const LONG_SCAN_ROWS: u64 = 2000;
@@ -38,7 +40,7 @@ const BUSY_PAUSE_PER_ROW: Duration = Duration::from_micros(200);
 /// Status of an orchestration.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum InstanceStatus {
+pub enum InstanceStatus {
     Pending,
     Running,
     Suspended,
@@ -50,7 +52,7 @@ pub(crate) enum InstanceStatus {
 deserialize_by_name!(InstanceStatus);
 
 impl InstanceStatus {
-    pub(crate) const ALL: [Self; 6] = [
+    pub const ALL: [Self; 6] = [
         Self::Pending,
         Self::Running,
         Self::Suspended,
@@ -59,15 +61,15 @@ impl InstanceStatus {
         Self::Terminated,
     ];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         ["pending", "running", "suspended", "completed", "failed", "terminated"][self as usize]
     }
 
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|status| status.name().eq_ignore_ascii_case(name))
     }
 
-    pub(crate) fn has_ended(self) -> bool {
+    pub fn has_ended(self) -> bool {
         self >= Self::Completed
     }
 
@@ -91,53 +93,53 @@ impl From<OrchestrationStatus> for InstanceStatus {
 /// list, `failure` is the error of the failed step if the SDK has only wrapped that error.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Instance {
-    pub(crate) instance_id: String,
+pub struct Instance {
+    pub instance_id: String,
     /// Name of the orchestrator.
-    pub(crate) name: String,
-    pub(crate) version: Option<String>,
-    pub(crate) status: InstanceStatus,
+    pub name: String,
+    pub version: Option<String>,
+    pub status: InstanceStatus,
     /// Changes with each restart, rewind, reset and continue-as-new.
-    pub(crate) execution_id: String,
-    pub(crate) parent_instance_id: Option<String>,
-    pub(crate) tags: BTreeMap<String, String>,
-    pub(crate) scheduled_start_at: Option<Time>,
-    pub(crate) created_at: Time,
-    pub(crate) last_updated_at: Time,
-    pub(crate) completed_at: Option<Time>,
-    pub(crate) input: Option<String>,
-    pub(crate) output: Option<String>,
-    pub(crate) custom_status: Option<String>,
-    pub(crate) failure: Option<Failure>,
+    pub execution_id: String,
+    pub parent_instance_id: Option<String>,
+    pub tags: BTreeMap<String, String>,
+    pub scheduled_start_at: Option<Time>,
+    pub created_at: Time,
+    pub last_updated_at: Time,
+    pub completed_at: Option<Time>,
+    pub input: Option<String>,
+    pub output: Option<String>,
+    pub custom_status: Option<String>,
+    pub failure: Option<Failure>,
     /// Missing in a list, and for an orchestration without a cancellation, a deadline and a handler.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) ending: Option<Box<Ending>>,
+    pub ending: Option<Box<Ending>>,
     /// Missing for an orchestration that is not held. In a list, it has no stack trace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) hold: Option<Box<Hold>>,
+    pub hold: Option<Box<Hold>>,
     /// Only in a list: `cancelled`, `deadline` or `terminated`. A cancellation counts from its request on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) end_cause: Option<String>,
+    pub end_cause: Option<String>,
     /// Only in a list: the reason of the cancellation, or the output of the termination.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) end_reason: Option<String>,
+    pub end_reason: Option<String>,
     /// Only in a list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) retrying: Option<Box<Retrying>>,
+    pub retrying: Option<Box<Retrying>>,
     /// Sizes of the input, the output and the custom status in bytes, also if they are hidden.
     #[serde(skip)]
-    pub(crate) sizes: [Option<usize>; 3],
+    pub sizes: [Option<usize>; 3],
 }
 
 impl Instance {
     /// The error with which it has failed, or is held.
-    pub(crate) fn error(&self) -> Option<&Failure> {
+    pub fn error(&self) -> Option<&Failure> {
         self.failure.as_ref().or_else(|| self.hold.as_ref().map(|it| &it.failure))
     }
 
     /// The status for people. The protocol has no status for a cancel, so JSON and filters say `terminated` instead of
     /// `cancelled`.
-    pub(crate) fn status_word(&self) -> &'static str {
+    pub fn status_word(&self) -> &'static str {
         let cause_in_list = self.end_cause.as_deref().filter(|cause| *cause != "terminated");
         let has_cancel =
             cause_in_list.is_some() || self.ending.as_ref().is_some_and(|it| it.cause.is_some());
@@ -151,69 +153,69 @@ impl Instance {
 /// A failed step that waits for its next attempt, or whose next attempt is running.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Retrying {
+pub struct Retrying {
     /// Name of the activity, orchestrator or operation.
-    pub(crate) step: String,
+    pub step: String,
     /// The innermost error of the last failed attempt.
-    pub(crate) failure: Failure,
+    pub failure: Failure,
     /// Missing if a policy in the code retries the step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) server_retries: Option<ServerRetries>,
+    pub server_retries: Option<ServerRetries>,
 }
 
 /// An error of an orchestration or of a step. The role viewer sees only the types.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Failure {
-    pub(crate) error_type: String,
-    pub(crate) error_message: Option<String>,
-    pub(crate) stack_trace: Option<String>,
-    pub(crate) is_non_retriable: bool,
+pub struct Failure {
+    pub error_type: String,
+    pub error_message: Option<String>,
+    pub stack_trace: Option<String>,
+    pub is_non_retriable: bool,
     /// The error that has caused this error.
     #[schema(no_recursion)]
-    pub(crate) inner_failure: Option<Box<Failure>>,
+    pub inner_failure: Option<Box<Failure>>,
 }
 
 /// A page of a search.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct InstancePage {
+pub struct InstancePage {
     /// If few instances match, a page can be short or empty although further pages follow.
-    pub(crate) items: Vec<Instance>,
+    pub items: Vec<Instance>,
     /// Value of the parameter `page` for the next page. Null after the last page.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
     /// The search has covered all instances back to this time. Null after the last page, and unless the newest come first.
-    pub(crate) looked_back_to: Option<Time>,
+    pub looked_back_to: Option<Time>,
     /// Sentences for people about the words of the filter. An empty first page names near matches.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// Time by which the first item is sorted. `None` in a list by id.
     #[serde(skip)]
-    pub(crate) newest: Option<Time>,
+    pub newest: Option<Time>,
 }
 
 /// Something that an orchestration waits for.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WaitingReason {
+pub struct WaitingReason {
     /// One of `start_time`, `resume`, `lock`, `worker`, `result`, `child`, `timer`, `event`, `limit`, `rollback`,
     /// `unfreeze`, `cancel`, `retry` and `unspecified`.
     #[schema(value_type = String)]
-    pub(crate) kind: WaitingFor,
+    pub kind: WaitingFor,
     /// Explanation for people. The wording can change.
-    pub(crate) text: String,
+    pub text: String,
     /// Name of the orchestrator, activity or operation.
-    pub(crate) name: Option<String>,
+    pub name: Option<String>,
     /// Id of the child or entity.
-    pub(crate) instance_id: Option<String>,
-    pub(crate) since: Option<Time>,
-    pub(crate) until: Option<Time>,
+    pub instance_id: Option<String>,
+    pub since: Option<Time>,
+    pub until: Option<Time>,
     /// The worker that executes the work.
-    pub(crate) worker: Option<String>,
+    pub worker: Option<String>,
 }
 
 impl WaitingReason {
     /// Returns the text before a time, this time, and the rest. `None` if the text names neither `until` nor `since`.
-    pub(crate) fn parts(&self) -> Option<(&str, Time, &str)> {
+    pub fn parts(&self) -> Option<(&str, Time, &str)> {
         self.until.into_iter().chain(self.since).find_map(|time| {
             let (before, after) = self.text.split_once(&time_in_text(time))?;
             Some((before, time, after))
@@ -223,7 +225,7 @@ impl WaitingReason {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum WaitingFor {
+pub enum WaitingFor {
     StartTime,
     /// The end of a suspension.
     Resume,
@@ -249,23 +251,23 @@ pub(crate) enum WaitingFor {
 
 /// Why retention keeps an ended orchestration.
 #[derive(Deserialize, Serialize, ToSchema)]
-pub(crate) struct RetentionNote {
+pub struct RetentionNote {
     /// A sentence for people. Null unless retention keeps the orchestration for its parent.
-    pub(crate) text: Option<String>,
+    pub text: Option<String>,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct SearchOptions {
-    pub(crate) oldest_first: bool,
+pub struct SearchOptions {
+    pub oldest_first: bool,
     /// Whole payloads instead of their beginnings.
-    pub(crate) payloads: bool,
+    pub payloads: bool,
     /// The page omits newer instances.
-    pub(crate) newest: Option<Time>,
+    pub newest: Option<Time>,
 }
 
 impl HubView {
     /// Returns the orchestrations that match a filter.
-    pub(crate) async fn search(
+    pub async fn search(
         &self,
         query: &str,
         page: &str,
@@ -311,7 +313,7 @@ impl HubView {
     }
 
     /// Counts the matching orchestrations that are newer than `newest`, up to `limit`.
-    pub(crate) async fn count_newer(
+    pub async fn count_newer(
         &self,
         query: &str,
         newest: Time,
@@ -344,7 +346,7 @@ impl HubView {
     }
 
     /// Reads one page of a search, newest first or by id.
-    pub(in crate::api) async fn scan(
+    pub(crate) async fn scan(
         &self,
         list: &ListFilter,
         after: Option<ListCursor>,
@@ -375,12 +377,12 @@ impl HubView {
     }
 
     /// Returns an orchestration with its payloads.
-    pub(crate) async fn instance(&self, id: &str) -> Result<Instance, Status> {
+    pub async fn instance(&self, id: &str) -> Result<Instance, Status> {
         self.read_instance(id, true).await?.ok_or_else(|| self.no_instance(id))
     }
 
     /// Returns an orchestration without payloads and without its error.
-    pub(crate) async fn find_instance(&self, id: &str) -> Result<Option<Instance>, Status> {
+    pub async fn find_instance(&self, id: &str) -> Result<Option<Instance>, Status> {
         self.read_instance(id, false).await
     }
 
@@ -396,7 +398,7 @@ impl HubView {
         Some(Instance { ending, hold, ..self.instance_of(answer.state?) })
     }
 
-    pub(crate) fn no_instance(&self, id: &str) -> Status {
+    pub fn no_instance(&self, id: &str) -> Status {
         ErrorReason::InstanceNotFound.error(format!(
             "instance {} does not exist in task hub {}",
             excerpt(id),
@@ -405,12 +407,12 @@ impl HubView {
     }
 
     /// Explains why an orchestration waits, the most important reason first. Empty if the orchestration has ended.
-    pub(crate) async fn waiting_reasons(&self, id: &str) -> Result<Vec<WaitingReason>, Status> {
+    pub async fn waiting_reasons(&self, id: &str) -> Result<Vec<WaitingReason>, Status> {
         self.api.explain_wait(self.id, id, self.shows_payloads).boxed().await
     }
 
     /// Says why retention keeps an ended orchestration for its parent.
-    pub(crate) async fn retention_note(&self, id: &str) -> Option<String> {
+    pub async fn retention_note(&self, id: &str) -> Option<String> {
         self.api.explain_retention(self.id, id).await.ok()?
     }
 

@@ -5,21 +5,21 @@
 
 use std::collections::HashMap;
 
-use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemStates};
-use durahub_proto::wire::OrchestrationStatus;
-use tokio::sync::OnceCell;
-use tonic::Status;
-
-use crate::api::model::{SECOND, ServerRetries, Time, WaitingFor, WaitingReason};
-use crate::api::{Api, read_partition};
-use crate::clock;
-use crate::dispatch::queue::{COPIES_MAX, RETURNS_MAX};
-use crate::engine::read::{
+use durahub_base::clock;
+use durahub_engine::read::{
     GetHead, ListLocks, LockParty, OpenCall, OpenSteps, RepeatedFailure, RetriedActivity,
     short_error_type,
 };
-use crate::engine::state::{CancelRecord, HandlerRef, is_terminal};
-use crate::engine::{HubId, InstanceKey, InstanceRecord, is_entity};
+use durahub_engine::state::{CancelRecord, HandlerRef, is_terminal};
+use durahub_engine::{HubId, InstanceKey, InstanceRecord, is_entity};
+use durahub_proto::peer::{ActivityItem, Isolation, ItemPhase, ItemState, ItemStates};
+use durahub_proto::wire::OrchestrationStatus;
+use durahub_runtime::dispatch::queue::{COPIES_MAX, RETURNS_MAX};
+use tokio::sync::OnceCell;
+use tonic::Status;
+
+use crate::model::{SECOND, ServerRetries, Time, WaitingFor, WaitingReason};
+use crate::{Api, read_partition};
 
 /// Maximum number of reasons in a response.
 const REASONS_MAX: usize = 5;

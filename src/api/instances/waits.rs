@@ -4,23 +4,23 @@
 
 use std::time::Duration;
 
+use durahub_base::admission::throttle::{RequestReservation, ResponseReservation};
 use durahub_cluster::Error;
+use durahub_engine::read::{
+    GetCompletedRun, GetEntity, GetHead, GetRequestKey, GetState, StateAnswer,
+};
+use durahub_engine::state::{KeyRecord, is_entity};
+use durahub_engine::{HubId, InstanceKey};
 use durahub_proto::wire;
+use durahub_runtime::partition::change_tag::ChangeTag;
+use durahub_runtime::partition::reader::{self, PartitionReader};
+use durahub_runtime::partition::state_machine::Partition;
+use durahub_runtime::partition::watch::{Awaited, InstanceWatch, WaitCondition};
 use tonic::{Response, Status};
 
 use super::requests::{no_instance, state_response};
 use super::started_run::StartedRun;
-use crate::admission::throttle::{RequestReservation, ResponseReservation};
-use crate::api::{Api, status, stopping_status};
-use crate::engine::read::{
-    GetCompletedRun, GetEntity, GetHead, GetRequestKey, GetState, StateAnswer,
-};
-use crate::engine::state::{KeyRecord, is_entity};
-use crate::engine::{HubId, InstanceKey};
-use crate::partition::change_tag::ChangeTag;
-use crate::partition::reader::{self, PartitionReader};
-use crate::partition::state_machine::Partition;
-use crate::partition::watch::{Awaited, InstanceWatch, WaitCondition};
+use crate::{Api, status, stopping_status};
 
 /// Maximum time that a client's call waits for an instance that does not exist (R2.36).
 const UNKNOWN_WAIT: Duration = Duration::from_secs(30);
@@ -118,7 +118,7 @@ type AwaitedState = (StateAnswer, ResponseReservation);
 impl Api {
     /// Waits until an instance has started or ended. The wait for an existing instance ends at the client's deadline
     /// (R2.34). The wait for the creation of an instance ends after `UNKNOWN_WAIT`.
-    pub(crate) async fn wait(
+    pub async fn wait(
         &self,
         hub: HubId,
         request: wire::GetInstanceRequest,

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
+use durahub_engine::InstanceKey;
+use durahub_engine::repair::{FamilyRequest, GetDiagnosis, Preview};
+use durahub_engine::state::{JobRecord, JobSpec, SkipReason, SkippedInstance};
 use durahub_proto::ErrorReason;
 use tonic::Status;
 
-use crate::api::model::RepairPreview;
-use crate::api::status::unless_missing;
-use crate::api::{Api, read_partition};
-use crate::engine::InstanceKey;
-use crate::engine::repair::{FamilyRequest, GetDiagnosis, Preview};
-use crate::engine::state::{JobRecord, JobSpec, SkipReason, SkippedInstance};
+use crate::model::RepairPreview;
+use crate::status::unless_missing;
+use crate::{Api, read_partition};
 
 /// A runner remembers this many matches. Beyond them, it reads a family again.
 const REMEMBERED_MAX: usize = 100_000;

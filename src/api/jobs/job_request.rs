@@ -2,98 +2,98 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use durahub_base::input::choice::one_of;
+use durahub_base::input::payload;
+use durahub_engine::command;
+use durahub_engine::read::ListFilter;
+use durahub_engine::state::{JobAction, JobSpec};
 use durahub_proto::Text;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::actions::{Action, ActionRequest};
-use crate::api::model::{HubView, RepairOptions, Time};
-use crate::api::repairs::rewind::stored_options;
-use crate::engine::command;
-use crate::engine::read::ListFilter;
-use crate::engine::state::{JobAction, JobSpec};
-use crate::input::choice::one_of;
-use crate::input::payload;
+use crate::actions::{Action, ActionRequest};
+use crate::model::{HubView, RepairOptions, Time};
+use crate::repairs::rewind::stored_options;
 
 /// Maximum size of the payload of a job in bytes. The job stores the payload and sends it with each command.
 const PAYLOAD_BYTES: usize = 16 << 10;
 
 /// Default and maximum number of instances per second.
-pub(crate) const DEFAULT_RATE: u32 = 200;
+pub const DEFAULT_RATE: u32 = 200;
 pub(crate) const RATE_MAX: u32 = 10_000;
 
 /// A request for a job.
 #[derive(Args, Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct JobRequest {
+pub struct JobRequest {
     /// The action.
     #[arg(value_parser = action_parser())]
-    pub(crate) action: Action,
+    pub action: Action,
     /// The filter, such as `status:failed ended:-1h`. `id:*` matches all orchestrations. Only a dry run accepts the empty text.
     #[schema(example = "status:failed")]
     #[arg(skip)]
-    pub(crate) q: String,
+    pub q: String,
     /// Only counts the matches, and creates no job.
     #[serde(default)]
     #[arg(skip)]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
     /// The job omits instances that were created, or have ended, after this time. Pass the time of a dry run, so that
     /// later failures do not join the job. The job checks the filter when it reaches an instance, so an active instance
     /// counts with its status at that time. Default: now.
     #[arg(skip)]
-    pub(crate) as_of: Option<Time>,
+    pub as_of: Option<Time>,
     /// Maximum number of instances per second. Default: 200.
     #[schema(minimum = 1, maximum = 10_000)]
     #[arg(long, value_name = "N")]
-    pub(crate) rate: Option<u32>,
+    pub rate: Option<u32>,
     /// For terminate and purge: includes all descendants.
     #[serde(default)]
     #[arg(long)]
-    pub(crate) recursive: bool,
+    pub recursive: bool,
     /// For terminate: starts no handler.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
-    pub(crate) no_handler: bool,
+    pub no_handler: bool,
     /// For restart: starts a copy with the id ID-jobN, or with a random id if that id is too long.
     #[serde(default)]
     #[arg(long)]
-    pub(crate) new_id: bool,
+    pub new_id: bool,
     /// For raise: name of the event.
     #[arg(long, value_name = "NAME")]
-    pub(crate) event: Option<String>,
+    pub event: Option<String>,
     /// For reset: name of the step. Each instance continues before the first attempt of its last step with this name.
     #[arg(long = "to", value_name = "STEP")]
-    pub(crate) step: Option<String>,
+    pub step: Option<String>,
     /// For reset, instead of a step: continues each terminated instance where it has stopped. No completed step runs again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long, conflicts_with = "step")]
-    pub(crate) to_end: bool,
+    pub to_end: bool,
     /// Data of the event, output of a termination, or reason of another action. At most 16 KiB.
     #[serde(default, deserialize_with = "payload::text_or_json")]
     #[arg(skip)]
-    pub(crate) payload: Option<String>,
+    pub payload: Option<String>,
     /// For repair: gives each instance that its handler has undone a new first turn.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
-    pub(crate) start_over: bool,
+    pub start_over: bool,
     /// For repair and rewind: repeats the last failed steps even if the orchestrator has ended with an error of its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
-    pub(crate) repeat_failed: bool,
+    pub repeat_failed: bool,
     /// For repair, rewind and reset: moves the open timers by the time since the end of each instance.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[arg(long)]
-    pub(crate) shift_timers: bool,
+    pub shift_timers: bool,
     /// For reset: names of the external events that do not arrive again. The job skips an instance without such an event.
     /// Can be repeated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[arg(long = "drop-event", value_name = "NAME")]
-    pub(crate) drop_events: Vec<String>,
+    pub drop_events: Vec<String>,
     /// For cancel: the longest wait for the running steps of each instance. Default: five minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[arg(long = "grace", value_name = "DURATION")]
-    pub(crate) grace_milliseconds: Option<u64>,
+    pub grace_milliseconds: Option<u64>,
 }
 
 fn action_parser() -> impl TypedValueParser<Value = Action> {
@@ -103,10 +103,10 @@ fn action_parser() -> impl TypedValueParser<Value = Action> {
 
 impl JobRequest {
     /// The filter with which a client of the REST API selects the whole task hub.
-    pub(crate) const ALL: &str = "id:*";
+    pub const ALL: &str = "id:*";
 
     /// A job that applies an action to all matches of the filter `q`.
-    pub(crate) fn new(request: ActionRequest, q: String) -> JobRequest {
+    pub fn new(request: ActionRequest, q: String) -> JobRequest {
         let job = JobRequest { action: request.action(), q, ..JobRequest::default() };
         let named = |name: String| (!name.is_empty()).then_some(name);
         match request {
@@ -174,7 +174,7 @@ impl JobRequest {
 
 impl HubView {
     /// Checks all fields of a request except the filter.
-    pub(crate) fn check_job(&self, request: &JobRequest) -> Result<(), Status> {
+    pub fn check_job(&self, request: &JobRequest) -> Result<(), Status> {
         let event = request.event.as_deref().unwrap_or_default();
         let bytes = request.payload.as_ref().map_or(0, String::len);
         self.api.limits().check_name("event", event).map_err(Status::invalid_argument)?;

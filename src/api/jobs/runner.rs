@@ -6,7 +6,14 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use durahub_base::clock::Clock;
 use durahub_cluster::placement::partition_of;
+use durahub_engine::command::{AdvanceJob, SetJobState};
+use durahub_engine::read::{self, GetJobs, ListInstances};
+use durahub_engine::state::{JobAction, JobRecord, JobSpec, JobState, SkipReason, SkippedInstance};
+use durahub_engine::{Command, HubId, Reply};
+use durahub_runtime::partition::leads;
+use durahub_runtime::partition::state_machine::{EngineView, Partition, VersionGate as _};
 use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -14,16 +21,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::families::VisitedMatches;
-use crate::api::admission::admission_class;
-use crate::api::model::SECOND;
-use crate::api::{Api, propose, propose_admitted, read_partition};
-use crate::clock::Clock;
-use crate::engine::command::{AdvanceJob, SetJobState};
-use crate::engine::read::{self, GetJobs, ListInstances};
-use crate::engine::state::{JobAction, JobRecord, JobSpec, JobState, SkipReason, SkippedInstance};
-use crate::engine::{Command, HubId, Reply};
-use crate::partition::leads;
-use crate::partition::state_machine::{EngineView, Partition, VersionGate as _};
+use crate::admission::admission_class;
+use crate::model::SECOND;
+use crate::{Api, propose, propose_admitted, read_partition};
 
 /// A new job waits for this time in nanoseconds, so that its user can undo a mistake.
 pub(crate) const UNDO_TIME: i64 = 10 * SECOND;
@@ -37,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Api {
     /// Runs jobs while this node leads the metadata group. `metadata_changes` is notified when a job has changed.
-    pub(crate) async fn run_jobs(self, clock: Clock, mut metadata_changes: watch::Receiver<()>) {
+    pub async fn run_jobs(self, clock: Clock, mut metadata_changes: watch::Receiver<()>) {
         let metadata = &self.0.metadata;
         let mut leadership = metadata.leadership();
         // Dropping a `JoinSet` ends the task of its job.

@@ -2,6 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use durahub_engine::command::{CreateJob, SetJobState};
+use durahub_engine::read::{EndState, GetJobs, GetState, ListFilter};
+use durahub_engine::repair::Preview;
+use durahub_engine::state::{
+    HANDLER_TAG, JobAction, JobProgress, JobRecord, SKIPPED_KEPT, SkipReason,
+};
+use durahub_engine::{Command, InstanceKey, Reply};
 use durahub_proto::ErrorReason;
 use durahub_proto::wire::OrchestrationState;
 use futures::future::try_join_all;
@@ -10,24 +17,17 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::runner::UNDO_TIME;
-use crate::api::instances::filter;
-use crate::api::instances::list::StateDetail;
-use crate::api::model::{
+use crate::instances::filter;
+use crate::instances::list::StateDetail;
+use crate::model::{
     Action, AffectedSteps, DEFAULT_RATE, HubView, Instance, InstanceStatus, JobRequest,
     RepairPreview, StatusCounts, Time, affected_steps, skip_text,
 };
-use crate::api::pages::PAGE_MAX;
-use crate::api::repairs::warnings::warnings;
-use crate::api::{Api, propose, read_partition};
-use crate::engine::command::{CreateJob, SetJobState};
-use crate::engine::read::{EndState, GetJobs, GetState, ListFilter};
-use crate::engine::repair::Preview;
-use crate::engine::state::{
-    HANDLER_TAG, JobAction, JobProgress, JobRecord, SKIPPED_KEPT, SkipReason,
-};
-use crate::engine::{Command, InstanceKey, Reply};
+use crate::pages::PAGE_MAX;
+use crate::repairs::warnings::warnings;
+use crate::{Api, propose, read_partition};
 
-pub(crate) use crate::engine::state::JobState;
+pub use durahub_engine::state::JobState;
 
 /// A dry run stops counting after this many pages, so that the user does not wait long.
 const COUNTED_PAGES: usize = 20;
@@ -41,89 +41,89 @@ const CHECKED_MAX: usize = 2000;
 /// A job that was created.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct CreatedJob {
-    pub(crate) number: u32,
+pub struct CreatedJob {
+    pub number: u32,
 }
 
 /// The instances that a job would visit.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct DryRun {
-    pub(crate) as_of: Time,
-    pub(crate) matches: StatusCounts,
+pub struct DryRun {
+    pub as_of: Time,
+    pub matches: StatusCounts,
     /// False if counting has stopped early. The numbers are then lower bounds.
-    pub(crate) is_exact: bool,
+    pub is_exact: bool,
     /// Number of matches that the job would change.
-    pub(crate) affected: u64,
+    pub affected: u64,
     /// Number of child orchestrations that a restart, a rewind or a cancellation leaves to their parents. A filter
     /// with `root:no` or `parent:` skips none.
-    pub(crate) skipped_children: u64,
+    pub skipped_children: u64,
     /// Number of handlers, and of their descendants, that a cancellation or a termination skips.
     #[serde(default)]
-    pub(crate) skipped_handlers: u64,
+    pub skipped_handlers: u64,
     /// For a repair: number of instances for which the dry run has made a preview. At most 2,000.
-    pub(crate) checked: u64,
+    pub checked: u64,
     /// Number of checked instances whose repair or purge is not safe. The job skips them, and `affected` omits them.
-    pub(crate) refused: u64,
+    pub refused: u64,
     /// The first ten of them.
-    pub(crate) refused_instances: Vec<Skipped>,
+    pub refused_instances: Vec<Skipped>,
     /// What the job would do to the steps of the checked instances.
-    pub(crate) steps: Vec<AffectedSteps>,
+    pub steps: Vec<AffectedSteps>,
     /// For the action `repair`: what its pass would do in the families of the checked instances.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) repair: Option<RepairPreview>,
+    pub repair: Option<RepairPreview>,
     /// The first ten matches.
-    pub(crate) examples: Vec<Instance>,
+    pub examples: Vec<Instance>,
     /// Sentences for people about the words of the filter. Without matches, they name near matches. They also warn of
     /// harm that a repair can do.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The statuses of the ended matches whose unawaited activities or descendants the job would stop.
     #[serde(skip)]
-    pub(crate) with_work_to_drop: Vec<InstanceStatus>,
+    pub with_work_to_drop: Vec<InstanceStatus>,
     /// Whether the job would keep repairs from continuing failed instances.
     #[serde(skip)]
-    pub(crate) stores_late_stops: bool,
+    pub stores_late_stops: bool,
 }
 
 /// One action on all orchestrations that match a filter. A job acts on each orchestration at most once.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Job {
-    pub(crate) number: u32,
-    pub(crate) action: Action,
+pub struct Job {
+    pub number: u32,
+    pub action: Action,
     /// The filter, with fixed times.
-    pub(crate) q: String,
-    pub(crate) recursive: bool,
-    pub(crate) new_id: bool,
-    pub(crate) event: Option<String>,
+    pub q: String,
+    pub recursive: bool,
+    pub new_id: bool,
+    pub event: Option<String>,
     /// Name of the step of a reset.
-    pub(crate) step: Option<String>,
+    pub step: Option<String>,
     /// Whether a reset continues terminated instances where they have stopped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) to_end: bool,
-    pub(crate) rate: u32,
-    pub(crate) phase: JobPhase,
-    pub(crate) created_by: String,
-    pub(crate) created_at: Time,
+    pub to_end: bool,
+    pub rate: u32,
+    pub phase: JobPhase,
+    pub created_by: String,
+    pub created_at: Time,
     /// A job that is stopped before this time has changed nothing.
-    pub(crate) starts_at: Time,
-    pub(crate) ended_at: Option<Time>,
+    pub starts_at: Time,
+    pub ended_at: Option<Time>,
     /// Number of matches at the creation of the job. The job omits instances that no longer match.
-    pub(crate) matches: u64,
+    pub matches: u64,
     /// False if `matches` is a lower bound.
-    pub(crate) is_exact: bool,
-    pub(crate) changed: u64,
-    pub(crate) skipped: u64,
+    pub is_exact: bool,
+    pub changed: u64,
+    pub skipped: u64,
     /// Up to 100 skipped instances. Empty in a list of jobs.
-    pub(crate) skipped_instances: Vec<Skipped>,
+    pub skipped_instances: Vec<Skipped>,
     /// The filter for the instances that the job has changed or started. Null after a purge.
-    pub(crate) result_filter: Option<String>,
+    pub result_filter: Option<String>,
 }
 
 /// Phase of a job. `waiting`: the job is younger than ten seconds, and has changed nothing.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum JobPhase {
+pub enum JobPhase {
     Waiting,
     Running,
     Paused,
@@ -134,14 +134,14 @@ pub(crate) enum JobPhase {
 /// An instance that a job could not change.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Skipped {
-    pub(crate) instance_id: String,
-    pub(crate) reason: String,
+pub struct Skipped {
+    pub instance_id: String,
+    pub reason: String,
 }
 
 impl DryRun {
     /// The effects on the steps of all targets, as one preview.
-    pub(crate) fn preview(&self) -> RepairPreview {
+    pub fn preview(&self) -> RepairPreview {
         let of_steps = || RepairPreview { steps: self.steps.clone(), ..Default::default() };
         self.repair.clone().unwrap_or_else(of_steps)
     }
@@ -158,7 +158,7 @@ impl DryRun {
 
 impl HubView {
     /// Shows what a job would do.
-    pub(crate) async fn dry_run(&self, request: &JobRequest) -> Result<DryRun, Status> {
+    pub async fn dry_run(&self, request: &JobRequest) -> Result<DryRun, Status> {
         let (mut found, mut targets) = self.count_matches(request).await?;
         found.notes.splice(..0, self.filter_notes(&request.q, found.matches.total() == 0).await);
         let options = self.api.complete_options(self.id, request.stored_options()?).await?;
@@ -328,11 +328,11 @@ impl HubView {
     }
 
     /// Returns the last 100 jobs, newest first.
-    pub(crate) async fn jobs(&self) -> Result<Vec<Job>, Status> {
+    pub async fn jobs(&self) -> Result<Vec<Job>, Status> {
         self.read_jobs(None).await
     }
 
-    pub(crate) async fn job(&self, number: u32) -> Result<Job, Status> {
+    pub async fn job(&self, number: u32) -> Result<Job, Status> {
         self.read_jobs(Some(number)).await?.pop().ok_or_else(|| self.no_job(number))
     }
 

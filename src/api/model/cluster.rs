@@ -10,7 +10,7 @@ use tonic::{Extensions, Status};
 use utoipa::ToSchema;
 
 use super::cache::Cache;
-use crate::api::Api;
+use crate::Api;
 
 /// Time for which all pages share one status of the cluster.
 const LIFETIME: Duration = Duration::from_secs(3);
@@ -18,90 +18,90 @@ const LIFETIME: Duration = Duration::from_secs(3);
 /// The cluster.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Cluster {
-    pub(crate) cluster_id: String,
+pub struct Cluster {
+    pub cluster_id: String,
     /// The node that has answered.
-    pub(crate) node: u64,
+    pub node: u64,
     /// Whether this node has lost contact with the cluster, so that the list of nodes may be old.
-    pub(crate) is_outdated: bool,
-    pub(crate) nodes: Vec<Node>,
+    pub is_outdated: bool,
+    pub nodes: Vec<Node>,
     /// Partition 0 is the metadata group, which stores the task hubs and the jobs.
-    pub(crate) partitions: Vec<PartitionStatus>,
+    pub partitions: Vec<PartitionStatus>,
 }
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Node {
-    pub(crate) node: u64,
-    pub(crate) address: String,
-    pub(crate) zone: String,
+pub struct Node {
+    pub node: u64,
+    pub address: String,
+    pub zone: String,
     /// One of `expected`, `active`, `draining` and `leaving`.
-    pub(crate) state: String,
+    pub state: String,
     /// The following fields are empty if the node has not answered.
-    pub(crate) is_reachable: bool,
-    pub(crate) version: String,
+    pub is_reachable: bool,
+    pub version: String,
     /// The commit from which the binary was built. Empty if it is unknown.
-    pub(crate) commit: String,
+    pub commit: String,
     /// Number of partitions that the node leads.
-    pub(crate) leaders: u32,
+    pub leaders: u32,
     /// Size of the files of the database and of the log.
-    pub(crate) data_bytes: u64,
+    pub data_bytes: u64,
     /// Size of the live rows. After a compaction, their files are about twice as large.
-    pub(crate) row_bytes: u64,
+    pub row_bytes: u64,
     /// Why the node cannot compact its database now, and the remedy. Empty if it can.
-    pub(crate) compaction_obstacle: String,
+    pub compaction_obstacle: String,
     /// Why the node counts as slow and leads no partitions, and what to check. Empty if it does not.
-    pub(crate) slow_reason: String,
-    pub(crate) disk: Option<Resource>,
-    pub(crate) memory: Option<Resource>,
+    pub slow_reason: String,
+    pub disk: Option<Resource>,
+    pub memory: Option<Resource>,
 }
 
 /// The disk or the memory of a node.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Resource {
-    pub(crate) free_bytes: u64,
-    pub(crate) total_bytes: u64,
+pub struct Resource {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
     /// Whether so little is free that the node refuses new instances.
-    pub(crate) is_short: bool,
+    pub is_short: bool,
 }
 
 /// A partition and its replicas.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PartitionStatus {
-    pub(crate) partition: u32,
+pub struct PartitionStatus {
+    pub partition: u32,
     /// Null if no quorum confirms a leader.
-    pub(crate) leader: Option<u64>,
-    pub(crate) replicas: Vec<Replica>,
+    pub leader: Option<u64>,
+    pub replicas: Vec<Replica>,
 }
 
 /// One copy of a partition.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Replica {
-    pub(crate) node: u64,
+pub struct Replica {
+    pub node: u64,
     /// False for a learner.
-    pub(crate) is_voter: bool,
-    pub(crate) is_reachable: bool,
+    pub is_voter: bool,
+    pub is_reachable: bool,
     /// Whether the replica was stopped because its data differs from the other replicas.
-    pub(crate) is_quarantined: bool,
+    pub is_quarantined: bool,
     /// Whether a block of the replica's cold files is damaged. Calls that need its rows fail.
-    pub(crate) has_damaged_rows: bool,
+    pub has_damaged_rows: bool,
     /// Number of log entries that the replica has not applied yet.
-    pub(crate) entries_behind: Option<u64>,
+    pub entries_behind: Option<u64>,
 }
 
 /// A change of the cluster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ClusterChange {
+pub enum ClusterChange {
     Drain { node: u64, undo: bool },
     Lead { partition: u32, node: u64 },
 }
 
 /// Reads and changes the cluster.
-pub(crate) struct ClusterView {
+pub struct ClusterView {
     api: Api,
     service: Arc<dyn AdminService>,
     /// Protects the cluster if clients need no credentials.
@@ -110,7 +110,7 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    pub(crate) fn new(
+    pub fn new(
         api: Api,
         service: Arc<dyn AdminService>,
         policy: impl AdminAuthorizer,
@@ -119,11 +119,11 @@ impl ClusterView {
     }
 
     /// Returns a status that can be a few seconds old.
-    pub(crate) async fn recent_status(&self) -> Result<Arc<Cluster>, Status> {
+    pub async fn recent_status(&self) -> Result<Arc<Cluster>, Status> {
         self.recent.get((), async { Ok((self.status().await?, LIFETIME)) }).await
     }
 
-    pub(crate) async fn status(&self) -> Result<Cluster, Status> {
+    pub async fn status(&self) -> Result<Cluster, Status> {
         // No task hub has the number 0, so the reports contain only the facts about the nodes.
         let reports = self.api.0.dispatch.leaders().worker_reports(0, Default::default());
         let (status, reports) = tokio::join!(self.service.status(), reports);
@@ -163,7 +163,7 @@ impl ClusterView {
     }
 
     /// Fails if the caller with this connection may not change the cluster, whatever its role is.
-    pub(crate) fn check_connection(&self, connection: &Extensions) -> Result<(), Status> {
+    pub fn check_connection(&self, connection: &Extensions) -> Result<(), Status> {
         let admitted = self.policy.admit("Drain", "", &Default::default(), connection);
         admitted.map_err(|refusal| Status::permission_denied(refusal.message()))
     }

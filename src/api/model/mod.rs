@@ -6,13 +6,18 @@
 //! The REST API returns these types as JSON, and their comments become the OpenAPI document. So fields may be added,
 //! but never renamed or removed. Every read has a limit, and most reads are methods of [`HubView`].
 
-pub(super) mod cache;
+pub(crate) mod cache;
 mod cluster;
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
 
+use durahub_base::clock;
+use durahub_base::input::time::TimeReader;
+use durahub_engine::time::{nanos, timestamp};
+use durahub_engine::{HubId, InstanceKey, read};
 use durahub_proto::ErrorReason;
+use durahub_runtime::partition::state_machine::EngineView;
 use prost_types::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::Semaphore;
@@ -20,83 +25,77 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::Api;
-use crate::clock;
-use crate::engine::time::{nanos, timestamp};
-use crate::engine::{HubId, InstanceKey, read};
-use crate::input::time::TimeReader;
-use crate::partition::state_machine::EngineView;
 use cache::{BackgroundCache, Cache};
 
-pub(crate) use super::endings::view::*;
-pub(crate) use super::entities::locks::*;
-pub(crate) use super::entities::view::*;
-pub(crate) use super::hubs::attention::*;
-pub(crate) use super::hubs::health::*;
-pub(crate) use super::hubs::limits_view::*;
-pub(crate) use super::hubs::series::*;
-pub(crate) use super::hubs::uncounted::*;
-pub(crate) use super::hubs::view::*;
-pub(crate) use super::instances::answers::*;
-pub(crate) use super::instances::holds::*;
-pub(crate) use super::instances::matches::*;
-pub(crate) use super::instances::progress::*;
-pub(crate) use super::instances::retries::*;
-pub(crate) use super::instances::steps::*;
-pub(crate) use super::instances::view::*;
-pub(crate) use super::jobs::job_request::*;
-pub(crate) use super::jobs::view::*;
-pub(crate) use super::repairs::effects::*;
-pub(crate) use super::repairs::preview::*;
-pub(crate) use super::repairs::reasons::*;
-pub(crate) use super::repairs::rewind::RepairOptions;
-pub(crate) use super::repairs::step_control::*;
-pub(crate) use super::schedules::of_sdks::*;
-pub(crate) use super::schedules::view::*;
-pub(crate) use super::time::{AdvanceTime, AdvancedTime};
-pub(crate) use super::workers::view::*;
-pub(crate) use crate::api::actions::Action;
-pub(crate) use crate::engine::read::{excerpt, short_error_type, wraps_step_error};
-pub(crate) use crate::engine::repair::is_nondeterminism;
-pub(crate) use crate::engine::state::HANDLER_TAG;
-pub(crate) use crate::engine::state::SkipReason;
-pub(crate) use crate::partition::reader::allow_stale_reads;
-pub(crate) use cluster::*;
+pub use super::endings::view::*;
+pub use super::entities::locks::*;
+pub use super::entities::view::*;
+pub use super::hubs::attention::*;
+pub use super::hubs::health::*;
+pub use super::hubs::limits_view::*;
+pub use super::hubs::series::*;
+pub use super::hubs::uncounted::*;
+pub use super::hubs::view::*;
+pub use super::instances::answers::*;
+pub use super::instances::holds::*;
+pub use super::instances::matches::*;
+pub use super::instances::progress::*;
+pub use super::instances::retries::*;
+pub use super::instances::steps::*;
+pub use super::instances::view::*;
+pub use super::jobs::job_request::*;
+pub use super::jobs::view::*;
+pub use super::repairs::effects::*;
+pub use super::repairs::preview::*;
+pub use super::repairs::reasons::*;
+pub use super::repairs::rewind::RepairOptions;
+pub use super::repairs::step_control::*;
+pub use super::schedules::of_sdks::*;
+pub use super::schedules::view::*;
+pub use super::time::{AdvanceTime, AdvancedTime};
+pub use super::workers::view::*;
+pub use crate::actions::Action;
+pub use cluster::*;
+pub use durahub_engine::read::{excerpt, short_error_type, wraps_step_error};
+pub use durahub_engine::repair::is_nondeterminism;
+pub use durahub_engine::state::{HANDLER_TAG, SkipReason};
+pub use durahub_runtime::partition::reader::allow_stale_reads;
 
 /// Nanoseconds in a second.
-pub(crate) const SECOND: i64 = 1_000_000_000;
+pub const SECOND: i64 = 1_000_000_000;
 
 /// Nanoseconds in a minute.
-pub(crate) const MINUTE: i64 = 60 * SECOND;
+pub const MINUTE: i64 = 60 * SECOND;
 
 /// The version of an instance covers this many instances: the instance itself and its newest descendants.
 const VERSIONED_INSTANCES: usize = 8;
 
 /// One task hub, as one caller may see it.
 #[derive(Clone)]
-pub(crate) struct HubView {
-    pub(crate) api: Api,
+pub struct HubView {
+    pub api: Api,
     /// Number of the task hub.
-    pub(crate) id: u32,
-    pub(crate) name: String,
+    pub id: u32,
+    pub name: String,
     /// Whether the caller may see payloads and error messages. If not, no answer of this view contains them.
-    pub(crate) shows_payloads: bool,
+    pub shows_payloads: bool,
 }
 
 /// State that the reads of all callers share.
-pub(super) struct SharedReads {
+pub(crate) struct SharedReads {
     /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page slots.
-    pub(super) searches: Semaphore,
-    pub(super) steps: StepCache,
-    pub(super) reports: Cache<HubId, HubReport>,
-    pub(super) troubled_names: Cache<HubId, Vec<NameHealth>>,
-    pub(super) newest_failures: Cache<FailuresKey, Failures>,
-    pub(super) all_failures: BackgroundCache<FailuresKey, Failures>,
-    pub(super) schedule_gaps: Cache<HubId, Vec<(String, ScheduleGap)>>,
-    pub(super) old_locks: Cache<HubId, Vec<Lock>>,
-    pub(super) held: Cache<HubId, (u64, Vec<HeldInstances>)>,
-    pub(super) long_retries: Cache<HubId, Vec<LongRetries>>,
-    pub(super) event_names: Cache<(HubId, String), Vec<String>>,
-    pub(super) match_counts: Cache<(HubId, String), Count>,
+    pub(crate) searches: Semaphore,
+    pub(crate) steps: StepCache,
+    pub(crate) reports: Cache<HubId, HubReport>,
+    pub(crate) troubled_names: Cache<HubId, Vec<NameHealth>>,
+    pub(crate) newest_failures: Cache<FailuresKey, Failures>,
+    pub(crate) all_failures: BackgroundCache<FailuresKey, Failures>,
+    pub(crate) schedule_gaps: Cache<HubId, Vec<(String, ScheduleGap)>>,
+    pub(crate) old_locks: Cache<HubId, Vec<Lock>>,
+    pub(crate) held: Cache<HubId, (u64, Vec<HeldInstances>)>,
+    pub(crate) long_retries: Cache<HubId, Vec<LongRetries>>,
+    pub(crate) event_names: Cache<(HubId, String), Vec<String>>,
+    pub(crate) match_counts: Cache<(HubId, String), Count>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
     hasher: RandomState,
 }
@@ -123,7 +122,7 @@ impl Default for SharedReads {
 
 impl Api {
     /// Opens a task hub for a caller. Never creates the task hub.
-    pub(crate) async fn view(&self, name: &str, shows_payloads: bool) -> Result<HubView, Status> {
+    pub async fn view(&self, name: &str, shows_payloads: bool) -> Result<HubView, Status> {
         let missing =
             || ErrorReason::HubNotFound.error(format!("task hub {} does not exist", excerpt(name)));
         let id = self.find_hub(name).await?.ok_or_else(missing)?;
@@ -131,7 +130,7 @@ impl Api {
     }
 
     /// Opens a task hub without payloads, if this node knows the task hub. Needs no quorum.
-    pub(crate) fn known_view(&self, name: &str) -> Option<HubView> {
+    pub fn known_view(&self, name: &str) -> Option<HubView> {
         let id = self.0.metadata.read_stale(|rows| read::hub(&EngineView(rows), name))?.id;
         Some(HubView { api: self.clone(), id, name: name.to_owned(), shows_payloads: false })
     }
@@ -139,7 +138,7 @@ impl Api {
     /// Returns a number that changes when an instance changes, or without `instance` when anything changes. An open
     /// page compares this number instead of reading its data again. `None` if this node lacks a replica and cannot
     /// know.
-    pub(crate) fn data_version(&self, instance: Option<(&str, &str)>) -> Option<u64> {
+    pub fn data_version(&self, instance: Option<(&str, &str)>) -> Option<u64> {
         let super::Shared { metadata, partitions, reads, .. } = &*self.0;
         let Some((hub, instance)) = instance else {
             let groups = partitions.all().iter().chain([metadata]);
@@ -179,17 +178,17 @@ impl Api {
 }
 
 impl HubView {
-    pub(super) fn shared(&self) -> &SharedReads {
+    pub(crate) fn shared(&self) -> &SharedReads {
         &self.api.0.reads
     }
 
     /// Returns a payload only if the caller may see it.
-    pub(super) fn visible(&self, payload: Option<impl Into<String>>) -> Option<String> {
+    pub(crate) fn visible(&self, payload: Option<impl Into<String>>) -> Option<String> {
         if self.shows_payloads { payload.map(Into::into) } else { None }
     }
 
     /// Reads an orchestration or an entity, and the events that wait for it.
-    pub(super) async fn details(&self, id: &str) -> Result<read::DetailsAnswer, Status> {
+    pub(crate) async fn details(&self, id: &str) -> Result<read::DetailsAnswer, Status> {
         let query = read::GetDetails { at: InstanceKey::new(self.id, id) };
         super::read_partition(self.api.0.partitions.of(self.id, id), query).await
     }
@@ -198,10 +197,10 @@ impl HubView {
 /// A page of a list.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Items<T> {
-    pub(crate) items: Vec<T>,
+pub struct Items<T> {
+    pub items: Vec<T>,
     /// Value of the parameter `page` for the next page. Null after the last page.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 impl<T> From<Vec<T>> for Items<T> {
@@ -213,28 +212,28 @@ impl<T> From<Vec<T>> for Items<T> {
 /// A time in the format of RFC 3339.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ToSchema)]
 #[schema(value_type = String, format = DateTime)]
-pub(crate) struct Time(
+pub struct Time(
     // Nanoseconds since the Unix epoch.
-    pub(crate) i64,
+    pub i64,
 );
 
 impl Time {
-    pub(crate) fn now() -> Time {
+    pub fn now() -> Time {
         Time(clock::scheduler_now())
     }
 
     /// Reads a time that is no duration. Without a zone, it is in UTC.
-    pub(crate) fn parse(text: &str) -> Option<Time> {
+    pub fn parse(text: &str) -> Option<Time> {
         TimeReader::utc(Time::now().0).absolute(text).map(|period| Time(period.start))
     }
 
     /// Nanoseconds from `earlier` to this time. Never negative, although the clocks of two nodes can differ.
-    pub(crate) fn since(self, earlier: Time) -> i64 {
+    pub fn since(self, earlier: Time) -> i64 {
         self.0.saturating_sub(earlier.0).max(0)
     }
 
     /// Nanoseconds from this time to now.
-    pub(crate) fn age(self) -> i64 {
+    pub fn age(self) -> i64 {
         Time::now().since(self)
     }
 }
@@ -272,7 +271,7 @@ impl<'de> Deserialize<'de> for Time {
 }
 
 /// Returns the name in `known` that `name` most likely misspells.
-pub(super) fn similar_name<'a>(
+pub(crate) fn similar_name<'a>(
     name: &str,
     known: impl IntoIterator<Item = &'a String>,
 ) -> Option<String> {

@@ -3,19 +3,19 @@
 //! The members can be in other partitions. So the node first asks all of them, and proposes the command only if each can follow. The
 //! command applies only to the history that the node has checked.
 
+use durahub_base::input::words::exactly;
+use durahub_engine::command::Repair;
+use durahub_engine::read::Query;
+use durahub_engine::repair::{FamilyCheck, GetRepair, Preview, RepairAnswer, StepEffect};
+use durahub_engine::state::SkipReason;
+use durahub_engine::{HubId, InstanceKey, Rejection};
 use durahub_proto::wire::OrchestrationStatus;
+use durahub_runtime::partition::reader;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
-use crate::api::status::{from_cluster_error, from_rejection};
-use crate::api::{Api, read_partition};
-use crate::engine::command::Repair;
-use crate::engine::read::Query;
-use crate::engine::repair::{FamilyCheck, GetRepair, Preview, RepairAnswer, StepEffect};
-use crate::engine::state::SkipReason;
-use crate::engine::{HubId, InstanceKey, Rejection};
-use crate::input::words::exactly;
-use crate::partition::reader;
+use crate::status::{from_cluster_error, from_rejection};
+use crate::{Api, read_partition};
 
 /// Number of the members that a node asks or changes at the same time.
 pub(super) const MEMBERS_AT_ONCE: usize = 16;

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use durahub_engine::repair::{self, StepGroup};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::model::StepKind;
-use crate::engine::repair::{self, StepGroup};
+use crate::model::StepKind;
 
 /// Maximum number of entries in a list of a preview.
 pub(super) const ENTRIES_MAX: usize = 1000;
@@ -20,20 +20,20 @@ const NAMES_MAX: usize = 8;
 /// Steps with the same name, on which a repair has the same effect.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AffectedSteps {
-    pub(crate) effect: StepEffect,
-    pub(crate) kind: StepKind,
-    pub(crate) name: String,
-    pub(crate) count: u32,
+pub struct AffectedSteps {
+    pub effect: StepEffect,
+    pub kind: StepKind,
+    pub name: String,
+    pub count: u32,
     /// The orchestration that has the first of these steps.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
     /// Number of that step.
-    pub(crate) step: u32,
+    pub step: u32,
     /// Explanation for people. The wording can change.
-    pub(crate) text: String,
+    pub text: String,
     /// The beginning of `text`, which names the steps. The wording can change.
     #[serde(default)]
-    pub(crate) label: String,
+    pub label: String,
 }
 
 /// `runsAgain`: a completed step runs again if the orchestrator reaches it. `startsAgain`: a purged or terminated child
@@ -43,7 +43,7 @@ pub(crate) struct AffectedSteps {
 /// `firesAtOnce`: a timer is overdue. `staysFailed`: only the option `repeatFailed` repeats this step.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum StepEffect {
+pub enum StepEffect {
     RunsAgain,
     StartsAgain,
     SentAgain,
@@ -134,11 +134,11 @@ pub(crate) fn affected_steps(root: &str, groups: &[StepGroup]) -> Vec<AffectedSt
 }
 
 /// A sentence about all steps with one effect.
-pub(crate) struct EffectLine {
+pub struct EffectLine {
     /// Whether a side effect may run a second time.
-    pub(crate) is_repeat: bool,
-    pub(crate) effect: StepEffect,
-    pub(crate) text: String,
+    pub is_repeat: bool,
+    pub effect: StepEffect,
+    pub text: String,
 }
 
 /// Returns the lines. Those about repeated side effects come first, and in each the most frequent names.

@@ -2,23 +2,23 @@
 //!
 //! A call makes one pass, and never waits. If a handler must finish first, the caller repeats the call with the same attempt.
 
+use durahub_engine::command::{RepairFamily, RepairOptions};
+use durahub_engine::repair::{Family, FamilyRequest, Preview, Treatment};
+use durahub_engine::state::SkipReason;
+use durahub_engine::{Command, InstanceKey, Rejection};
 use durahub_proto::{ErrorReason, Text};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tonic::Status;
 
 use super::checks::MEMBERS_AT_ONCE;
-use crate::api::Api;
-use crate::api::actions::FamilyOptions;
-use crate::api::model::{HubView, RepairPreview};
-use crate::api::status::from_rejection;
-use crate::engine::command::{RepairFamily, RepairOptions};
-use crate::engine::repair::{Family, FamilyRequest, Preview, Treatment};
-use crate::engine::state::SkipReason;
-use crate::engine::{Command, InstanceKey, Rejection};
+use crate::Api;
+use crate::actions::FamilyOptions;
+use crate::model::{HubView, RepairPreview};
+use crate::status::from_rejection;
 
 impl HubView {
     /// Shows what all passes of a repair would do, if the handlers complete.
-    pub(crate) async fn plan_repair(
+    pub async fn plan_repair(
         &self,
         id: &str,
         options: &FamilyOptions,
@@ -33,7 +33,7 @@ impl HubView {
         Ok(preview)
     }
 
-    pub(crate) async fn repair_family(
+    pub async fn repair_family(
         &self,
         id: &str,
         options: &FamilyOptions,

@@ -10,10 +10,10 @@
 //! - [`reasons`]: why an instance does not go on, and what its user does then;
 //! - [`step_control`]: the change of one step.
 
-pub(crate) mod checks;
+pub mod checks;
 pub(crate) mod effects;
 pub(crate) mod family;
-pub(crate) mod preview;
+pub mod preview;
 pub(crate) mod reasons;
 pub(crate) mod restart;
 pub(crate) mod rewind;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use durahub_engine::repair::{self, FamilyRequest, MemberDecision, Preview, Problem, StepGroup};
 use durahub_proto::ErrorReason;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -12,73 +13,72 @@ use super::effects::{
 };
 use super::reasons::{Obstacle, Reason, Remedy};
 use super::warnings::{NAMED_MAX, warnings};
-use crate::engine::repair::{self, FamilyRequest, MemberDecision, Preview, Problem, StepGroup};
 
 /// What a repair, a rewind, a reset or the change of a step would do, or what one pass of a repair has done.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RepairPreview {
+pub struct RepairPreview {
     /// Sentences for people about side effects that run a second time.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) repeats: Vec<String>,
+    pub repeats: Vec<String>,
     /// The affected steps and events, also those of descendants. Those that can repeat a side effect come first. The steps of an
     /// instance that a repair starts over are only in `repeats`. At most 1,000.
-    pub(crate) steps: Vec<AffectedSteps>,
+    pub steps: Vec<AffectedSteps>,
     /// Sentences for people about harm that the request can do.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 
     /// Except for a repair: why the server would refuse the request, and what to do instead.
-    pub(crate) refusal: Option<String>,
+    pub refusal: Option<String>,
     /// Except for a repair: instance ids of the handlers that have run for the instance, or for an affected descendant. At most 1,000.
     #[serde(default)]
-    pub(crate) handlers: Vec<String>,
+    pub handlers: Vec<String>,
     /// For a reset or a drop: pass it on, so that the request fails if the instance has changed since this preview.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) revision: String,
+    pub revision: String,
     /// For a reset: number of the step before which it continues.
-    pub(crate) step: Option<u32>,
+    pub step: Option<u32>,
     /// The cause of the refusal, for the dashboard's buttons.
     #[serde(skip)]
-    pub(crate) obstacle: Option<Obstacle>,
+    pub obstacle: Option<Obstacle>,
 
     /// For a repair: pass it to each further pass.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) attempt: String,
+    pub attempt: String,
     /// For a repair: the instances by what happens to them. The changes come first.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) groups: Vec<RepairGroup>,
+    pub groups: Vec<RepairGroup>,
     /// For a repair: number of the instances that the pass changes. A handler counts for its instance.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) changes: u32,
+    pub changes: u32,
     /// For a repair: whether a handler must finish first. Repeat the request until this is false.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) is_waiting: bool,
+    pub is_waiting: bool,
     /// In the preview of a repair without groups, for an instance that has not ended: what it waits for, such as a fix. For people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) waits_for: Option<String>,
+    pub waits_for: Option<String>,
 }
 
 /// Instances that a repair treats alike.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RepairGroup {
-    pub(crate) treatment: Treatment,
+pub struct RepairGroup {
+    pub treatment: Treatment,
     /// For `needsPerson`: why, as a word for programs, such as `parentWentOn`. Later versions may add words.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// For `needsPerson`: what the person does.
     #[serde(default)]
-    pub(crate) remedy: Option<Remedy>,
-    pub(crate) count: u32,
+    pub remedy: Option<Remedy>,
+    pub count: u32,
     /// For people: continues a sentence that begins with the count. The wording can change.
-    pub(crate) text: String,
+    pub text: String,
     /// At most 1,000.
-    pub(crate) instance_ids: Vec<String>,
+    pub instance_ids: Vec<String>,
 }
 
 /// `continues`: as in a rewind, or a running parent waits for its children again. `startsOver`: it gets a new first turn.
@@ -88,7 +88,7 @@ pub(crate) struct RepairGroup {
 /// `needsPerson`: see `reason`.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Treatment {
+pub enum Treatment {
     HandlerRunsAgain,
     Continues,
     StartsOver,
@@ -104,7 +104,7 @@ pub(crate) enum Treatment {
 
 impl Treatment {
     /// Whether a pass does this, and does not only report it.
-    pub(crate) fn is_change(self) -> bool {
+    pub fn is_change(self) -> bool {
         self <= Treatment::StartsOver
     }
 
@@ -132,7 +132,7 @@ impl Treatment {
 
     /// Continues a sentence that begins with this count.
     #[rustfmt::skip]
-    pub(crate) fn text(self, count: u32) -> &'static str {
+    pub fn text(self, count: u32) -> &'static str {
         let [one, many] = match self {
             Self::Continues => ["continues", "continue"],
             Self::StartsOver => ["starts over", "start over"],
@@ -210,12 +210,12 @@ impl RepairPreview {
     }
 
     /// Fails if the request is refused.
-    pub(crate) fn check(&self) -> Result<(), Status> {
+    pub fn check(&self) -> Result<(), Status> {
         self.refusal.clone().map_or(Ok(()), |it| Err(ErrorReason::RepairRefused.error(it)))
     }
 
     /// Returns the sentences about `repeats` and `steps`. Those about repeated side effects come first.
-    pub(crate) fn lines(&self) -> Vec<EffectLine> {
+    pub fn lines(&self) -> Vec<EffectLine> {
         let mut lines = effect_lines(&self.steps);
         let mut others = Vec::from_iter(self.repeats.iter().map(|it| format!("{it}.")));
         others.retain(|text| lines.iter().all(|it| it.text != *text));
@@ -224,12 +224,12 @@ impl RepairPreview {
         lines
     }
 
-    pub(crate) fn has(&self, treatment: Treatment) -> bool {
+    pub fn has(&self, treatment: Treatment) -> bool {
         self.groups.iter().any(|it| it.treatment == treatment)
     }
 
     /// Returns a text such as `12 continue, 1 needs a person`.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let mut counts: BTreeMap<_, u32> = BTreeMap::new();
         for group in &self.groups {
             *counts.entry(group.treatment).or_default() += group.count;

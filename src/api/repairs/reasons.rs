@@ -3,20 +3,20 @@
 //!
 //! No text advises a way that repeats a completed sibling. So a repair names a reset only for an instance without children.
 
+use durahub_base::input::shell::instance_command;
+use durahub_engine::Rejection;
+use durahub_engine::repair::{MemberDecision, Preview, PreviewRefusal, Problem};
+use durahub_engine::state::SkipReason;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::warnings::{compensation, names};
-use crate::engine::Rejection;
-use crate::engine::repair::{MemberDecision, Preview, PreviewRefusal, Problem};
-use crate::engine::state::SkipReason;
-use crate::input::shell::instance_command;
 
 /// `tryAgain`: remove the cause, and repair again. `wait`: repair again later. `settleHandler`: finish the compensation in another
 /// way, or waive it. `decide`: find out what is in effect, and choose a rewind or a reset.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Remedy {
+pub enum Remedy {
     TryAgain,
     Wait,
     SettleHandler,
@@ -25,7 +25,7 @@ pub(crate) enum Remedy {
 
 /// Where a refusal sends its user: to the instance that is the cause, to its steps, or to the preview of another way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum See {
+pub enum See {
     Nothing,
     Instance,
     Steps,
@@ -280,13 +280,13 @@ pub(crate) fn skip_text(reason: SkipReason) -> String {
 
 /// Why a rewind, a reset or a restart is refused.
 #[derive(Clone, Debug)]
-pub(crate) struct Obstacle {
-    pub(crate) reason: SkipReason,
+pub struct Obstacle {
+    pub reason: SkipReason,
     /// The chosen orchestration, or the relative that is the cause.
-    pub(crate) instance: String,
-    pub(crate) see: See,
+    pub instance: String,
+    pub see: See,
     /// The cause of the refusal and the advice, as one sentence.
-    pub(crate) text: String,
+    pub text: String,
     /// The chosen orchestration.
     root: String,
     /// The number of the first step that is the cause.

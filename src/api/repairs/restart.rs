@@ -1,22 +1,22 @@
 //! Restarts ended orchestrations (contract section 2.8).
 
+use durahub_engine::command::{Feature, RepairOptions, RequestKey, Restart, Start};
+use durahub_engine::functions::SOURCE_TAG;
+use durahub_engine::read::GetState;
+use durahub_engine::repair::{GetRepair, Preview};
+use durahub_engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
+use durahub_engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
 use durahub_proto::{ErrorReason, wire};
 use tonic::Status;
 
-use crate::api::instances::keyed_requests::with_key;
-use crate::api::model::{HubView, Obstacle, RepairPreview};
-use crate::api::status::{from_rejection, unless_missing};
-use crate::api::{Api, read_partition};
-use crate::engine::command::{Feature, RepairOptions, RequestKey, Restart, Start};
-use crate::engine::functions::SOURCE_TAG;
-use crate::engine::read::GetState;
-use crate::engine::repair::{GetRepair, Preview};
-use crate::engine::state::{HANDLER_TAG, SkipReason, SkippedInstance, is_entity};
-use crate::engine::{Command, CommandResult, HubId, InstanceKey, Rejection, Reply};
+use crate::instances::keyed_requests::with_key;
+use crate::model::{HubView, Obstacle, RepairPreview};
+use crate::status::{from_rejection, unless_missing};
+use crate::{Api, read_partition};
 
 impl HubView {
     /// Shows which steps a restart would repeat, or why it is refused.
-    pub(crate) async fn preview_restart(
+    pub async fn preview_restart(
         &self,
         id: &str,
         undoes_anyway: bool,
@@ -37,7 +37,7 @@ fn query(hub: HubId, id: &str, is_copy: bool) -> GetRepair {
 }
 
 impl Api {
-    pub(crate) async fn restart(
+    pub async fn restart(
         &self,
         hub: HubId,
         request: wire::RestartInstanceRequest,

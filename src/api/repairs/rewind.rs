@@ -1,19 +1,19 @@
 //! Rewinds and resets orchestrations (contract sections 2.7 and 4.10).
 
+use durahub_engine::command::{self, Repair, StepResult};
+use durahub_engine::repair::{GetRepair, StepRef};
+use durahub_engine::state::SkipReason;
+use durahub_engine::{Command, HubId, InstanceKey};
 use durahub_proto::{ErrorReason, Text, own, wire};
 use tonic::Status;
 
 use super::checks::CheckedFamily;
 use super::preview::RepairPreview;
 use super::reasons::Obstacle;
-use crate::api::Api;
-use crate::api::actions::ResetOptions;
-use crate::api::model::HubView;
-use crate::api::status::unless_missing;
-use crate::engine::command::{self, Repair, StepResult};
-use crate::engine::repair::{GetRepair, StepRef};
-use crate::engine::state::SkipReason;
-use crate::engine::{Command, HubId, InstanceKey};
+use crate::Api;
+use crate::actions::ResetOptions;
+use crate::model::HubView;
+use crate::status::unless_missing;
 
 /// Maximum number of the events to drop, and maximum size of each name in bytes.
 const DROPPED_MAX: usize = 100;
@@ -21,12 +21,12 @@ const NAME_BYTES: usize = 1024;
 
 /// The fields of `RewindOptions` and `ResetOptions` that decide what runs again.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct RepairOptions {
-    pub(crate) repeat_failed: bool,
-    pub(crate) shift_timers: bool,
-    pub(crate) drop_events: Vec<String>,
-    pub(crate) undo_anyway: bool,
-    pub(crate) to_end: bool,
+pub struct RepairOptions {
+    pub repeat_failed: bool,
+    pub shift_timers: bool,
+    pub drop_events: Vec<String>,
+    pub undo_anyway: bool,
+    pub to_end: bool,
 }
 
 /// A rewind or a reset, as its user has requested it.
@@ -86,7 +86,7 @@ pub(crate) fn step_ref(field: &str, text: &str) -> Result<StepRef, Status> {
 
 impl HubView {
     /// Shows what a reset to the step `to` would do, or without `to` a rewind.
-    pub(crate) async fn preview(
+    pub async fn preview(
         &self,
         id: &str,
         to: Option<&str>,
@@ -98,7 +98,7 @@ impl HubView {
 
 impl Api {
     /// Returns the warnings of the rewind's preview.
-    pub(crate) async fn rewind(
+    pub async fn rewind(
         &self,
         hub: HubId,
         request: wire::RewindInstanceRequest,

@@ -3,23 +3,23 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
+use durahub_base::input::choice::{deserialize_by_name, one_of};
+use durahub_base::input::payload;
+use durahub_engine::command::{ControlStep, Feature, StepControl, StepResult, TaskId};
+use durahub_engine::read::{FindQueuedEvents, QueuedEvent};
+use durahub_engine::repair::GetNextAttempts;
+use durahub_engine::{Command, InstanceKey};
 use durahub_proto::{ErrorReason, Text, wire};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::rewind::{RepairRequest, step_ref};
-use crate::api::model::{
+use crate::model::{
     Execution, HubView, InstanceStatus, RepairOptions, RepairPreview, Step, StepKind, StepState,
     excerpt,
 };
-use crate::api::{Api, read_partition};
-use crate::engine::command::{ControlStep, Feature, StepControl, StepResult, TaskId};
-use crate::engine::read::{FindQueuedEvents, QueuedEvent};
-use crate::engine::repair::GetNextAttempts;
-use crate::engine::{Command, InstanceKey};
-use crate::input::choice::{deserialize_by_name, one_of};
-use crate::input::payload;
+use crate::{Api, read_partition};
 
 /// The callers that retry a failure although it is marked as not retriable.
 pub(crate) const RETRIES_ANYWAY: &str = "a handwritten retry, and a retry policy of Go or of a Functions app for in-process .NET, Node or Python 1.x,";
@@ -35,7 +35,7 @@ const STORED_EVENT_NOTE: &str = "no worker gets the event any more, and its send
 /// A change of an open activity or timer, or of an external event.
 #[derive(Clone, Copy, Debug, Default, Serialize, ToSchema, ValueEnum, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum StepAction {
+pub enum StepAction {
     /// Send the activity again now. Only the new result counts.
     #[default]
     Resend,
@@ -55,11 +55,11 @@ impl StepAction {
     pub(crate) const ALL: [Self; 5] =
         [Self::Resend, Self::Complete, Self::Fail, Self::Fire, Self::Drop];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         ["resend", "complete", "fail", "fire", "drop"][self as usize]
     }
 
-    pub(crate) fn from_name(name: &str) -> Result<Self, Status> {
+    pub fn from_name(name: &str) -> Result<Self, Status> {
         one_of(name, &Self::ALL, Self::name)
             .map_err(|remedy| Status::invalid_argument(format!("action: {remedy}")))
     }
@@ -83,29 +83,29 @@ impl StepAction {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schema(example = json!({ "action": "fire", "dryRun": true }))]
-pub(crate) struct StepRequest {
-    pub(crate) action: StepAction,
+pub struct StepRequest {
+    pub action: StepAction,
     /// For `complete`: the result as text. The SDKs expect JSON in this text. A value that is no string stands for its own JSON.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) result: Option<String>,
+    pub result: Option<String>,
     /// For `fail`: the error message. At most 4 KiB.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
     /// For `fail`: tells the retry policy of the activity not to try again.
     #[serde(default)]
-    pub(crate) no_retry: bool,
+    pub no_retry: bool,
     /// The request fails if the instance has another execution, in which the number may mean another step.
-    pub(crate) execution_id: Option<String>,
+    pub execution_id: Option<String>,
     /// For `drop`: the `revision` of the preview. A drop gives its number to the next event. With this field, a repeated request fails
     /// instead of dropping that one too.
-    pub(crate) revision: Option<String>,
+    pub revision: Option<String>,
     /// Changes nothing, and returns a preview.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
 }
 
 impl StepRequest {
     /// A request without a result or an error.
-    pub(crate) fn of(action: StepAction) -> StepRequest {
+    pub fn of(action: StepAction) -> StepRequest {
         StepRequest { action, ..Default::default() }
     }
 
@@ -151,12 +151,12 @@ fn revision_of(event_hash: u64) -> String {
     format!("{event_hash:x}")
 }
 
-pub(crate) type NextAttempts = BTreeMap<usize, Option<u32>>;
+pub type NextAttempts = BTreeMap<usize, Option<u32>>;
 
 impl HubView {
     /// Returns the failed activities whose next attempt an operator can control. Each has the number of its timer, unless the
     /// instance has failed.
-    pub(crate) async fn next_attempts(&self, run: &Execution) -> Result<NextAttempts, Status> {
+    pub async fn next_attempts(&self, run: &Execution) -> Result<NextAttempts, Status> {
         if !run.steps().iter().any(|it| it.state == StepState::Failed) {
             return Ok(NextAttempts::new());
         }
@@ -294,7 +294,7 @@ impl HubView {
     }
 
     /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
-    pub(crate) async fn preview_step(
+    pub async fn preview_step(
         &self,
         id: &str,
         step: &str,
@@ -328,14 +328,14 @@ impl HubView {
 /// The result of an action on a step.
 #[derive(Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ChangedStep {
+pub struct ChangedStep {
     /// Number of the step.
-    pub(crate) step: u32,
+    pub step: u32,
     /// Whether the activity waits for its retry, so that the action applies to its next attempt.
-    pub(crate) is_next_attempt: bool,
+    pub is_next_attempt: bool,
     /// Sentences about what else has happened. They become warnings.
     #[serde(skip)]
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 impl Api {

@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use durahub_engine::repair::{Compensation, Preview, StepEffect, StepGroup, StepKind, merge};
+
 use super::effects::{first_of, only_waits, step_name};
-use crate::engine::repair::{Compensation, Preview, StepEffect, StepGroup, StepKind, merge};
 
 /// Maximum number of steps or ids in one list of a sentence.
 pub(super) const NAMED_MAX: usize = 5;

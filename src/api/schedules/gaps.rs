@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_engine::read::GetSchedules;
+use durahub_runtime::partition::state_machine::Partition;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::api::model::{HubView, ScheduleGap};
-use crate::api::read_partition;
-use crate::engine::read::GetSchedules;
-use crate::partition::state_machine::Partition;
+use crate::model::{HubView, ScheduleGap};
+use crate::read_partition;
 
 /// The node reads at most this many pages of this many schedules in each partition.
 const PAGES: usize = 40;
@@ -22,9 +22,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(30);
 
 impl HubView {
     /// Returns the names of the schedules with their gaps. Those that have not run since come first.
-    pub(in crate::api) async fn schedule_gaps(
-        &self,
-    ) -> Result<Arc<Vec<(String, ScheduleGap)>>, Status> {
+    pub(crate) async fn schedule_gaps(&self) -> Result<Arc<Vec<(String, ScheduleGap)>>, Status> {
         let read = async {
             let began = Instant::now();
             let reads = self.api.0.partitions.all().iter().map(|it| self.gaps_in(it));

@@ -7,30 +7,30 @@ use serde_json::Value;
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::model::{HubView, Items, MINUTE, Time, excerpt};
+use crate::model::{HubView, Items, MINUTE, Time, excerpt};
 
 /// Beginning of the entity id of every schedule.
-pub(crate) const SCHEDULE_PREFIX: &str = "@schedule@";
+pub const SCHEDULE_PREFIX: &str = "@schedule@";
 
 /// A schedule.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Schedule {
-    pub(crate) schedule_id: String,
-    pub(crate) state: ScheduleState,
-    pub(crate) orchestration_name: Option<String>,
+pub struct Schedule {
+    pub schedule_id: String,
+    pub state: ScheduleState,
+    pub orchestration_name: Option<String>,
     /// Time between two runs, in the form `[days.]hh:mm:ss`.
-    pub(crate) interval: Option<String>,
-    pub(crate) last_run_at: Option<Time>,
-    pub(crate) next_run_at: Option<Time>,
+    pub interval: Option<String>,
+    pub last_run_at: Option<Time>,
+    pub next_run_at: Option<Time>,
     /// Input of each run.
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
 }
 
 /// State of a schedule. `overdue`: the next run is over a minute late. `unknown`: the entity has another form of state.
 #[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum ScheduleState {
+pub enum ScheduleState {
     Active,
     Overdue,
     Paused,
@@ -39,7 +39,7 @@ pub(crate) enum ScheduleState {
 
 /// A change of a schedule.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ScheduleChange {
+pub enum ScheduleChange {
     Pause,
     Resume,
     Delete,
@@ -47,7 +47,7 @@ pub(crate) enum ScheduleChange {
 
 impl HubView {
     /// Returns the schedules whose ids begin with `prefix`, in the order of their ids.
-    pub(crate) async fn schedules(
+    pub async fn schedules(
         &self,
         prefix: &str,
         page: &str,

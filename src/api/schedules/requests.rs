@@ -2,21 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use durahub_base::input::cron;
+use durahub_engine::calendar::Calendar;
+use durahub_engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
+use durahub_engine::read::{GetSchedules, TreeNodeRef, excerpt};
+use durahub_engine::state::{PlannedRun, WAITING_RUNS_MAX};
+use durahub_engine::{Command, HubId, InstanceKey, Rejection, Reply};
 use durahub_proto::own::{self, Overlap};
 use durahub_proto::wire;
 use futures::future::try_join_all;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::api::model::{AddedRuns, BackfillRequest, Items, SECOND, Time};
-
-use crate::api::{Api, SEND_LIMIT, read_partition, status};
-use crate::engine::calendar::Calendar;
-use crate::engine::command::{AddRuns, DeleteSchedule, PauseSchedule, PutSchedule};
-use crate::engine::read::{GetSchedules, TreeNodeRef, excerpt};
-use crate::engine::state::{PlannedRun, WAITING_RUNS_MAX};
-use crate::engine::{Command, HubId, InstanceKey, Rejection, Reply};
-use crate::input::cron;
+use crate::model::{AddedRuns, BackfillRequest, Items, SECOND, Time};
+use crate::{Api, SEND_LIMIT, read_partition, status};
 
 /// With this length of a name, the id of each run has at most 100 characters.
 const NAME_LENGTH: usize = 64;

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use durahub_base::input::choice::deserialize_by_name;
+use durahub_base::input::{cron, payload};
+use durahub_engine::calendar::Calendar;
 use durahub_proto::own;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::Api;
-use crate::api::model::{HubView, InstanceStatus, Items, Time};
-use crate::api::status::unless_missing;
-use crate::engine::calendar::Calendar;
-use crate::input::choice::deserialize_by_name;
-use crate::input::{cron, payload};
+use crate::Api;
+use crate::model::{HubView, InstanceStatus, Items, Time};
+use crate::status::unless_missing;
 
 /// Number of times in a preview.
 const PREVIEWED_TIMES: usize = 5;
@@ -20,42 +20,42 @@ const PREVIEWED_TIMES: usize = 5;
 /// The settings of a schedule. It needs at least one cron expression or interval.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ScheduleSettings {
+pub struct ScheduleSettings {
     /// Cron expressions with five fields, with the six fields of Azure Functions, or names such as `@daily`.
     #[serde(default)]
     #[schema(example = json!(["0 3 * * mon-fri"]))]
-    pub(crate) cron: Vec<String>,
+    pub cron: Vec<String>,
     /// Intervals. They count from `firstAt`, or else from the beginning of 1970 in UTC.
     #[serde(default)]
-    pub(crate) every_seconds: Vec<u32>,
+    pub every_seconds: Vec<u32>,
     /// IANA or Windows time zone of the cron expressions. Default: UTC.
     #[schema(example = "Europe/Berlin")]
-    pub(crate) zone: Option<String>,
+    pub zone: Option<String>,
     /// Each run starts up to this time after its planned time.
-    pub(crate) jitter_seconds: Option<u32>,
+    pub jitter_seconds: Option<u32>,
     /// The schedule plans no time before this one.
-    pub(crate) first_at: Option<Time>,
+    pub first_at: Option<Time>,
     /// The schedule plans no time after this one.
-    pub(crate) last_at: Option<Time>,
-    pub(crate) overlap: Option<Overlap>,
+    pub last_at: Option<Time>,
+    pub overlap: Option<Overlap>,
     /// After an outage, the server makes up for the planned times that are at most this old. Default: 3600.
-    pub(crate) catch_up_seconds: Option<u32>,
+    pub catch_up_seconds: Option<u32>,
     /// Name of the orchestrator to start.
     #[schema(example = "Report", min_length = 1)]
-    pub(crate) orchestration: String,
-    pub(crate) version: Option<String>,
+    pub orchestration: String,
+    pub version: Option<String>,
     /// The input as text. Lists omit it.
     #[serde(default, deserialize_with = "payload::text_or_json")]
-    pub(crate) input: Option<String>,
+    pub input: Option<String>,
     /// Tags of each run. Lists omit them.
     #[serde(default)]
-    pub(crate) tags: BTreeMap<String, String>,
+    pub tags: BTreeMap<String, String>,
 }
 
 /// The rule for a run whose previous run has not ended. Without it, a stored schedule keeps its rule, and a new one gets `wait`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Overlap {
+pub enum Overlap {
     Skip,
     Wait,
     Allow,
@@ -66,10 +66,10 @@ deserialize_by_name!(Overlap);
 
 impl Overlap {
     /// In the order of their numbers in the protocol.
-    pub(crate) const ALL: [Overlap; 4] =
+    pub const ALL: [Overlap; 4] =
         [Overlap::Skip, Overlap::Wait, Overlap::Allow, Overlap::Terminate];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         self.stored().name()
     }
 
@@ -81,51 +81,51 @@ impl Overlap {
 /// A schedule that the server runs.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ServerSchedule {
-    pub(crate) name: String,
-    pub(crate) settings: ScheduleSettings,
-    pub(crate) is_paused: bool,
+pub struct ServerSchedule {
+    pub name: String,
+    pub settings: ScheduleSettings,
+    pub is_paused: bool,
     /// Changes when a user changes the schedule.
-    pub(crate) revision: u64,
-    pub(crate) created_at: Time,
+    pub revision: u64,
+    pub created_at: Time,
     /// The next five planned times, without jitter. A list has only the first one.
-    pub(crate) next_times: Vec<Time>,
+    pub next_times: Vec<Time>,
     /// The last ten runs, newest first. A list has only the newest one.
-    pub(crate) runs: Vec<ScheduleRun>,
+    pub runs: Vec<ScheduleRun>,
     /// Number of runs that wait for the previous run.
-    pub(crate) waiting: u32,
+    pub waiting: u32,
     /// Number of planned times without a run, because of an overlap or a pause.
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// Number of planned times without a run, because of an outage.
-    pub(crate) missed: u64,
+    pub missed: u64,
     /// Number of planned times without a run, because the instance existed.
-    pub(crate) existing: u64,
+    pub existing: u64,
     /// Sentences for people about times that are probably not meant.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// Set while a long gap is open, and for a day after its last planned time without a run.
-    pub(crate) gap: Option<ScheduleGap>,
+    pub gap: Option<ScheduleGap>,
 }
 
 /// Planned times in a row that got no run, or whose runs still wait. A gap is long if it leaves the schedule without a new run for 15 minutes.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ScheduleGap {
+pub struct ScheduleGap {
     /// Number of the times at which the previous run had not ended.
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// Number of the times for which the server was too late.
-    pub(crate) missed: u64,
+    pub missed: u64,
     /// Number of the runs that are not lost, but wait for the previous run.
-    pub(crate) waiting: u64,
+    pub waiting: u64,
     /// The first of these planned times.
-    pub(crate) since: Time,
+    pub since: Time,
     /// When the server has last skipped or missed one of them.
-    pub(crate) last_at: Time,
+    pub last_at: Time,
     /// True until the next run starts, or the schedule has no further time.
-    pub(crate) is_open: bool,
+    pub is_open: bool,
     /// The run that had not ended. Null if no time was skipped and no run waits.
-    pub(crate) blocking_instance_id: Option<String>,
+    pub blocking_instance_id: Option<String>,
     /// The same for people, such as `skipped 2 runs`.
-    pub(crate) summary: String,
+    pub summary: String,
 }
 
 impl From<own::ScheduleGap> for ScheduleGap {
@@ -144,23 +144,23 @@ impl From<own::ScheduleGap> for ScheduleGap {
 }
 
 /// When a schedule with certain settings would run.
-pub(crate) struct SchedulePreview {
+pub struct SchedulePreview {
     /// The IANA name of the zone.
-    pub(crate) zone: String,
-    pub(crate) next_times: Vec<Time>,
-    pub(crate) warnings: Vec<String>,
+    pub zone: String,
+    pub next_times: Vec<Time>,
+    pub warnings: Vec<String>,
 }
 
 impl ScheduleSettings {
     /// An answer names the default zone and the default time for catching up. Without them, the settings are as they were sent.
-    pub(crate) fn without_defaults(mut self) -> ScheduleSettings {
+    pub fn without_defaults(mut self) -> ScheduleSettings {
         let defaults = own::ScheduleSpec::default();
         self.zone.take_if(|zone| zone == defaults.zone_name());
         self.catch_up_seconds.take_if(|seconds| *seconds == defaults.catch_up());
         self
     }
 
-    pub(crate) fn preview(&self) -> Result<SchedulePreview, String> {
+    pub fn preview(&self) -> Result<SchedulePreview, String> {
         let (spec, now) = (cron::normalize(self.clone().into())?, Time::now().0);
         let calendar = Calendar::new(&spec)?;
         calendar.check_dates(now)?;
@@ -176,43 +176,43 @@ impl ScheduleSettings {
 /// A run of a schedule.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ScheduleRun {
-    pub(crate) instance_id: String,
+pub struct ScheduleRun {
+    pub instance_id: String,
     /// `running` until the run has ended.
-    pub(crate) status: InstanceStatus,
-    pub(crate) planned_at: Time,
-    pub(crate) started_at: Time,
-    pub(crate) ended_at: Option<Time>,
+    pub status: InstanceStatus,
+    pub planned_at: Time,
+    pub started_at: Time,
+    pub ended_at: Option<Time>,
 }
 
 /// A request for the runs of a past period.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct BackfillRequest {
-    pub(crate) from: Time,
+pub struct BackfillRequest {
+    pub from: Time,
     /// Default: now.
-    pub(crate) to: Option<Time>,
+    pub to: Option<Time>,
     /// Starts all runs at the same time. Otherwise they run one after the other.
     #[serde(default)]
-    pub(crate) at_once: bool,
+    pub at_once: bool,
 }
 
 /// The numbers of runs that a trigger or a backfill has started, queued or skipped.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct AddedRuns {
-    pub(crate) started: u32,
-    pub(crate) waiting: u32,
-    pub(crate) skipped: u32,
+pub struct AddedRuns {
+    pub started: u32,
+    pub waiting: u32,
+    pub skipped: u32,
     /// The planned times of a backfill that have a run already.
-    pub(crate) existing: u32,
+    pub existing: u32,
     /// Id of the first run.
-    pub(crate) instance_id: Option<String>,
+    pub instance_id: Option<String>,
 }
 
 /// A change of a schedule that the server runs.
 #[derive(Clone, Debug)]
-pub(crate) enum ServerScheduleChange {
+pub enum ServerScheduleChange {
     /// The change fails unless the schedule has the given revision. A missing schedule has the revision 0.
     Put {
         settings: Box<ScheduleSettings>,
@@ -228,7 +228,7 @@ pub(crate) enum ServerScheduleChange {
 }
 
 impl HubView {
-    pub(crate) async fn server_schedules(
+    pub async fn server_schedules(
         &self,
         page: &str,
         limit: usize,
@@ -237,12 +237,12 @@ impl HubView {
         Ok(Items { items: items.into_iter().map(|it| self.describe_schedule(it)).collect(), next })
     }
 
-    pub(crate) async fn server_schedule(&self, name: &str) -> Result<ServerSchedule, Status> {
+    pub async fn server_schedule(&self, name: &str) -> Result<ServerSchedule, Status> {
         Ok(self.describe_schedule(self.api.get_schedule(self.id, name).await?))
     }
 
     /// Counts the planned times of a backfill whose orchestrations do not exist.
-    pub(crate) async fn count_backfill(
+    pub async fn count_backfill(
         &self,
         name: &str,
         request: &BackfillRequest,

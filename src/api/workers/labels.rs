@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use super::view::{HubReport, Worker};
-use crate::api::model::HubView;
+use crate::model::HubView;
 
 /// A part of the name of an SDK or of its gRPC library, and the language that it stands for.
 const LANGUAGES: [(&str, &str); 7] = [
@@ -30,14 +30,14 @@ const AFTER_NAME: &str = " (node ";
 
 impl Worker {
     /// Several workers can have the same label. JSON and the command line keep the name.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         label(&self.name, &self.address, &self.sdk)
     }
 }
 
 impl HubReport {
     /// Returns the label of the worker with this name, or the name if the worker has disconnected.
-    pub(crate) fn worker_label(&self, name: &str) -> String {
+    pub fn worker_label(&self, name: &str) -> String {
         let worker = self.workers.iter().find(|it| it.name == name);
         worker.map_or_else(|| name.to_owned(), Worker::label)
     }
@@ -45,7 +45,7 @@ impl HubReport {
 
 impl HubView {
     /// Replaces the name of the worker in the text of a waiting reason with its label.
-    pub(crate) async fn with_worker_label(&self, text: &str) -> String {
+    pub async fn with_worker_label(&self, text: &str) -> String {
         let Some((start, rest)) = text.split_once(AFTER_NAME) else { return text.to_owned() };
         let Ok(report) = self.report().await else { return text.to_owned() };
         let named = report.workers.iter().filter(|it| start.ends_with(it.name.as_str()));

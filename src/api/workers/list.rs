@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use durahub_proto::peer::{ConnectedWorker, UnclaimedItems, WorkerReport};
 use prost::Message as _;
 
-use crate::api::model::{
+use crate::model::{
     HubView, ItemKind, Slots, Time, UnclaimedName, Work, Worker, excerpt, similar_name,
 };
 
@@ -17,7 +17,7 @@ const UNCLAIMED_MAX: usize = 200;
 const SUGGESTIONS_MAX: usize = 10;
 
 impl HubView {
-    pub(crate) async fn work(&self) -> Work {
+    pub async fn work(&self) -> Work {
         // A freeze waits for the number of running items, and a new leader first reports none of its leases.
         let is_complete =
             !self.api.is_frozen(self.id) || self.api.count_work_items(self.id).await.is_ok();

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_engine::{HubId, read};
 use durahub_proto::wire;
+use durahub_runtime::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerStream};
+use durahub_runtime::partition::state_machine::EngineView;
 use futures::TryFutureExt as _;
 use tonic::Status;
 
-use crate::admission::throttle::RequestReservation;
-use crate::api::{Api, status};
-use crate::dispatch::{SdkHabits, StreamRequest, WorkKind, WorkerStream};
-use crate::engine::{HubId, read};
-use crate::partition::state_machine::EngineView;
+use crate::{Api, status};
 
 /// Interval at which an open worker stream checks that its task hub still exists.
 const HUB_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ impl Drop for LogOnDrop {
 }
 
 impl Api {
-    pub(crate) fn work_items(&self, stream: StreamRequest) -> WorkerStream {
+    pub fn work_items(&self, stream: StreamRequest) -> WorkerStream {
         let StreamRequest { hub, ref request, ref worker, .. } = stream;
         let name = self.0.dispatch.hub_name(hub).to_string();
         // A limit of 0 means that the worker has set none. The log line omits such limits.
@@ -79,7 +79,7 @@ impl Api {
         }
     }
 
-    pub(crate) fn complete_turn(
+    pub fn complete_turn(
         &self,
         hub: HubId,
         mut response: wire::OrchestratorResponse,
@@ -93,7 +93,7 @@ impl Api {
         done.map_err(status::from_completion_error)
     }
 
-    pub(crate) fn complete_activity(
+    pub fn complete_activity(
         &self,
         hub: HubId,
         response: wire::ActivityResponse,
@@ -103,17 +103,12 @@ impl Api {
         done.map_err(status::from_completion_error)
     }
 
-    pub(crate) async fn abandon(
-        &self,
-        hub: HubId,
-        kind: WorkKind,
-        token: &str,
-    ) -> Result<(), Status> {
+    pub async fn abandon(&self, hub: HubId, kind: WorkKind, token: &str) -> Result<(), Status> {
         let done = self.0.dispatch.leaders().abandon(hub, kind, token).await;
         done.map_err(status::from_completion_error)
     }
 
-    pub(crate) fn complete_batch(
+    pub fn complete_batch(
         &self,
         hub: HubId,
         result: wire::EntityBatchResult,

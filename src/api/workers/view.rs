@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_proto::peer;
+use durahub_runtime::dispatch::filter_advice;
+use durahub_runtime::dispatch::requests::worker_reports::NAMES_MAX;
+use durahub_runtime::policy::refusals::refused_kind;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
 use super::list::merge;
-use crate::api::model::{HubView, Instance, MINUTE, Point, Time};
-use crate::dispatch::filter_advice;
-use crate::dispatch::requests::worker_reports::NAMES_MAX;
-use crate::policy::refusals::refused_kind;
+use crate::model::{HubView, Instance, MINUTE, Point, Time};
 
 /// Time for which all pages share one report.
 const LIFETIME: Duration = Duration::from_millis(250);
@@ -22,26 +22,25 @@ const LIFETIME: Duration = Duration::from_millis(250);
 /// Kind of a work item.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum ItemKind {
+pub enum ItemKind {
     Orchestrator,
     Activity,
     Entity,
 }
 
 impl ItemKind {
-    pub(crate) const ALL: [ItemKind; 3] =
-        [ItemKind::Orchestrator, ItemKind::Activity, ItemKind::Entity];
+    pub const ALL: [ItemKind; 3] = [ItemKind::Orchestrator, ItemKind::Activity, ItemKind::Entity];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         ["orchestrator", "activity", "entity"][self as usize]
     }
 
     /// The name of this kind in a limit.
-    pub(crate) fn limit_name(self) -> &'static str {
+    pub fn limit_name(self) -> &'static str {
         ["orchestration", "activity", "entity"][self as usize]
     }
 
-    pub(crate) fn from_number(number: u32) -> ItemKind {
+    pub fn from_number(number: u32) -> ItemKind {
         ItemKind::ALL.get(number as usize).copied().unwrap_or(ItemKind::Activity)
     }
 }
@@ -49,51 +48,51 @@ impl ItemKind {
 /// The workers of a task hub, and the work for them.
 #[derive(Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Work {
+pub struct Work {
     /// In the order of their names.
-    pub(crate) workers: Vec<Worker>,
+    pub workers: Vec<Worker>,
     /// Number of further workers, which the answer has no room for.
-    pub(crate) omitted_workers: u32,
+    pub omitted_workers: u32,
     /// The oldest work comes first.
-    pub(crate) unclaimed: Vec<UnclaimedName>,
+    pub unclaimed: Vec<UnclaimedName>,
     /// Number of work items that wait for the result of a worker, even of one that has disconnected. In a frozen task hub, it is
     /// null while a leader does not know all its work.
-    pub(crate) running_items: Option<u64>,
+    pub running_items: Option<u64>,
     /// Nodes that have not answered. The answer lacks their workers and their work.
-    pub(crate) missing_nodes: Vec<u64>,
+    pub missing_nodes: Vec<u64>,
 }
 
 /// A connected worker.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Worker {
+pub struct Worker {
     /// The name that the worker has chosen, or its address.
-    pub(crate) name: String,
-    pub(crate) address: String,
-    pub(crate) sdk: String,
+    pub name: String,
+    pub address: String,
+    pub sdk: String,
     /// Name in the credentials of the worker.
-    pub(crate) identity: String,
+    pub identity: String,
     /// The node to which the worker is connected.
-    pub(crate) node: u64,
-    pub(crate) connected_at: Time,
+    pub node: u64,
+    pub connected_at: Time,
     /// The worker lets work expire, and answers nothing. It gets no work that another worker accepts.
-    pub(crate) is_silent: bool,
-    pub(crate) slots: BTreeMap<ItemKind, Slots>,
+    pub is_silent: bool,
+    pub slots: BTreeMap<ItemKind, Slots>,
 }
 
 /// The work items of one kind that a worker accepts.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Slots {
-    pub(crate) used: u32,
-    pub(crate) total: u32,
+pub struct Slots {
+    pub used: u32,
+    pub total: u32,
     /// The first 100 accepted names. Null if the worker has no work item filters, and so accepts all names.
-    pub(crate) names: Option<Vec<String>>,
+    pub names: Option<Vec<String>>,
 }
 
 impl Worker {
     /// Whether the worker accepts work items with this name. Also true if the list of its names is incomplete.
-    pub(crate) fn accepts(&self, kind: ItemKind, name: &str) -> bool {
+    pub fn accepts(&self, kind: ItemKind, name: &str) -> bool {
         let Slots { total, names, .. } = &self.slots[&kind];
         *total > 0
             && names.as_ref().is_none_or(|names| {
@@ -105,76 +104,76 @@ impl Worker {
 /// The work items of one kind in a task hub.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Backlog {
-    pub(crate) kind: ItemKind,
+pub struct Backlog {
+    pub kind: ItemKind,
     /// Number of work items that wait for a worker.
-    pub(crate) waiting: u64,
+    pub waiting: u64,
     /// Time since which the oldest work item has waited.
-    pub(crate) since: Option<Time>,
-    pub(crate) slots_used: u64,
-    pub(crate) slots_total: u64,
+    pub since: Option<Time>,
+    pub slots_used: u64,
+    pub slots_total: u64,
     /// Number of work items that wait for a limit. `waiting` does not include them.
-    pub(crate) limited: u64,
+    pub limited: u64,
 }
 
 /// Waiting work items that no connected worker accepts.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UnclaimedName {
-    pub(crate) kind: ItemKind,
-    pub(crate) name: String,
-    pub(crate) version: String,
-    pub(crate) waiting: u64,
+pub struct UnclaimedName {
+    pub kind: ItemKind,
+    pub name: String,
+    pub version: String,
+    pub waiting: u64,
     /// Time since which the oldest work item has waited.
-    pub(crate) since: Time,
+    pub since: Time,
     /// Instance of the oldest work item.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
     /// The most similar name that a worker accepts.
-    pub(crate) similar_name: Option<String>,
+    pub similar_name: Option<String>,
 }
 
 /// A name that a worker does not know.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RefusedName {
-    pub(crate) kind: ItemKind,
-    pub(crate) name: String,
-    pub(crate) worker: String,
+pub struct RefusedName {
+    pub kind: ItemKind,
+    pub name: String,
+    pub worker: String,
     /// Number of refused work items.
-    pub(crate) count: u64,
-    pub(crate) last_at: Time,
+    pub count: u64,
+    pub last_at: Time,
     /// Instance of the last refused work item.
-    pub(crate) instance_id: String,
+    pub instance_id: String,
     /// How a worker of this SDK gets only the names that it knows. The text is for people.
-    pub(crate) remedy: &'static str,
+    pub remedy: &'static str,
 }
 
 /// The reports of all nodes about one task hub.
-pub(crate) struct HubReport {
-    pub(crate) workers: Vec<Worker>,
-    pub(crate) backlog: [Backlog; 3],
+pub struct HubReport {
+    pub workers: Vec<Worker>,
+    pub backlog: [Backlog; 3],
     /// The oldest work comes first.
-    pub(crate) unclaimed: Vec<UnclaimedName>,
+    pub unclaimed: Vec<UnclaimedName>,
     /// The newest refusal comes first.
-    pub(crate) refused: Vec<RefusedName>,
+    pub refused: Vec<RefusedName>,
     /// One entry for each name. The oldest activity comes first.
-    pub(crate) overdue: Vec<peer::OverdueActivities>,
-    pub(crate) harmful: Vec<peer::HarmfulItems>,
+    pub overdue: Vec<peer::OverdueActivities>,
+    pub harmful: Vec<peer::HarmfulItems>,
     /// Number of waiting work items, by the id of each limit that applies to them.
-    pub(crate) limited: BTreeMap<u64, u64>,
+    pub limited: BTreeMap<u64, u64>,
     /// Names of activities and entities that have run recently, that wait, or that a worker accepts.
-    pub(crate) known_names: Vec<String>,
+    pub known_names: Vec<String>,
     /// Rejected clients of all task hubs, newest first.
-    pub(crate) rejected: Vec<peer::RejectedClient>,
+    pub rejected: Vec<peer::RejectedClient>,
     /// Nodes that have not answered. The report lacks their workers and their work.
-    pub(crate) missing_nodes: Vec<u64>,
-    pub(crate) last_five_minutes: Point,
+    pub missing_nodes: Vec<u64>,
+    pub last_five_minutes: Point,
 }
 
 impl HubReport {
     /// Returns the refusal that has most likely made an orchestration fail. `failed_step` is the name of its last failed
     /// step, and whether a worker has refused that step.
-    pub(crate) fn refusal_of(
+    pub fn refusal_of(
         &self,
         instance: &Instance,
         failed_step: Option<(&str, bool)>,
@@ -194,12 +193,12 @@ impl HubReport {
 }
 
 impl HubView {
-    pub(crate) async fn report(&self) -> Result<Arc<HubReport>, Status> {
+    pub async fn report(&self) -> Result<Arc<HubReport>, Status> {
         self.shared().reports.get(self.id, async { Ok((self.read_report().await, LIFETIME)) }).await
     }
 
     /// Like [`HubView::report`], but always asks the nodes.
-    pub(crate) async fn read_report(&self) -> HubReport {
+    pub async fn read_report(&self) -> HubReport {
         let request = peer::WorkersOf { period: MINUTE, from: Time::now().0 - 5 * MINUTE };
         let answers = self.api.0.dispatch.leaders().worker_reports(self.id, request).await;
         let Work { workers, unclaimed, missing_nodes, .. } = merge(&answers);

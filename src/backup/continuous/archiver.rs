@@ -3,19 +3,19 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use durahub_base::telemetry::metrics::{
+    BACKUP_CUT_SECONDS, BACKUP_LOG_FAILURES, BACKUP_RESTORE_POINT_INTERVAL,
+};
 use durahub_cluster::backup::log_source::{Cut, LogSource, PauseLimit};
+use durahub_engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 use metrics::{counter, gauge, histogram};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::coverage::{self, Coverage};
 use super::writer::Writer;
-use crate::backup::encryption::PublicKeys;
-use crate::backup::schedule::BackupSchedule;
-use crate::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
-use crate::telemetry::metrics::{
-    BACKUP_CUT_SECONDS, BACKUP_LOG_FAILURES, BACKUP_RESTORE_POINT_INTERVAL,
-};
+use crate::encryption::PublicKeys;
+use crate::schedule::BackupSchedule;
 
 /// Pause between two reads of the logs. A busy log would outgrow its bound within one interval.
 const READ_PAUSE: Duration = Duration::from_secs(1);
@@ -27,10 +27,10 @@ const WARNING_PAUSE: Duration = Duration::from_secs(60);
 const MAX_CUT_INTERVALS: u32 = 8;
 
 /// The continuous backups of a cluster.
-pub(crate) struct Archiver {
-    pub(crate) source: LogSource,
-    pub(crate) interval: Duration,
-    pub(crate) keys: PublicKeys,
+pub struct Archiver {
+    pub source: LogSource,
+    pub interval: Duration,
+    pub keys: PublicKeys,
 }
 
 impl Archiver {

@@ -9,9 +9,9 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 
 use super::file::{Defect, FileSummary, HEADER_BYTES, LogFile, RestorePoint};
-use crate::backup::buckets::is_archived;
-use crate::backup::location::Location;
-use crate::backup::manifest::{ChainLink, LastFile, format_millis};
+use crate::buckets::is_archived;
+use crate::location::Location;
+use crate::manifest::{ChainLink, LastFile, format_millis};
 
 /// A quiet cluster writes many small files, so the latency of a bucket would decide the time of a restore.
 const PARALLEL_DOWNLOADS: usize = 8;
@@ -33,8 +33,8 @@ pub(super) fn file_name(number: u64) -> String {
 
 /// A chain with the files that it had when it was opened.
 #[derive(Clone)]
-pub(crate) struct Chain {
-    pub(crate) directory: Location,
+pub struct Chain {
+    pub directory: Location,
     /// The size of each file, by its number.
     sizes: BTreeMap<u64, u64>,
 }
@@ -211,8 +211,8 @@ fn is_before(earlier: &[u64], later: &[u64]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::continuous::file::encode;
-    use crate::backup::encryption::PublicKeys;
+    use crate::continuous::file::encode;
+    use crate::encryption::PublicKeys;
 
     /// The backup begins after file 1. The clock is ahead for file 2, and goes back before the cut of the backup.
     #[tokio::test]

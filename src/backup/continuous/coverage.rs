@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use durahub_base::clock::Clock;
+use durahub_base::telemetry::metrics::BACKUP_RESTORE_POINT_AGE;
 use durahub_cluster::backup::log_source::LogSource;
 use durahub_proto::peer::ContinuousBackup;
 use metrics::gauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::backup::manifest::{BaseMark, LastFile};
-use crate::clock::Clock;
-use crate::telemetry::metrics::BACKUP_RESTORE_POINT_AGE;
+use crate::manifest::{BaseMark, LastFile};
 
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 

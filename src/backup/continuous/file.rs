@@ -9,16 +9,16 @@
 use std::io::{self, Read as _};
 
 use bytes::Bytes;
+use durahub_engine::command::COMMAND_SET;
 use durahub_proto::peer::CommittedEntry;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use crate::backup::encryption::{PublicKeys, SecretKeys};
-use crate::backup::manifest::{LastFile, hex};
-use crate::backup::read::decode;
-use crate::backup::write::compress;
-use crate::engine::command::COMMAND_SET;
+use crate::encryption::{PublicKeys, SecretKeys};
+use crate::manifest::{LastFile, hex};
+use crate::read::decode;
+use crate::write::compress;
 
 const FORMAT: u32 = 1;
 /// The first two lines of a file fit into this size, also with 128 partitions.

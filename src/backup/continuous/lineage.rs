@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::chain::Chain;
-use crate::backup::manifest::ChainLink;
-use crate::backup::read::{Inventory, StoredBackup};
+use crate::manifest::ChainLink;
+use crate::read::{Inventory, StoredBackup};
 
 /// A backup from which a chain leads on.
 #[derive(Clone)]
-pub(crate) struct Base {
+pub struct Base {
     pub(crate) backup: StoredBackup,
     pub(crate) link: ChainLink,
 }

@@ -11,10 +11,10 @@
 //!
 //! docs/internals/continuous-backups.md has the reasons.
 
-pub(super) mod archiver;
-pub(super) mod chain;
-pub(super) mod coverage;
-pub(super) mod file;
-pub(super) mod lineage;
-pub(super) mod periods;
+pub(crate) mod archiver;
+pub(crate) mod chain;
+pub(crate) mod coverage;
+pub(crate) mod file;
+pub(crate) mod lineage;
+pub(crate) mod periods;
 mod writer;

@@ -8,24 +8,24 @@ use tokio::task::spawn_blocking;
 use super::chain::{Chain, End};
 use super::file::{Defect, RestorePoint};
 use super::lineage::{self, Base, BasedChain};
-use crate::backup::encryption::SecretKeys;
-use crate::backup::manifest::ChainLink;
-use crate::backup::read::{Inventory, StoredBackup};
+use crate::encryption::SecretKeys;
+use crate::manifest::ChainLink;
+use crate::read::{Inventory, StoredBackup};
 
 /// A time without a gap in which the restore points of one chain can be restored.
-pub(crate) struct Period {
-    pub(crate) chain: Chain,
+pub struct Period {
+    pub chain: Chain,
     /// In the order of the log. There is at least one.
-    pub(crate) bases: Vec<Base>,
-    pub(crate) first_millis: i64,
-    pub(crate) last_millis: i64,
+    pub bases: Vec<Base>,
+    pub first_millis: i64,
+    pub last_millis: i64,
     /// Set if the period ends at a missing or damaged file.
-    pub(crate) problem: Option<anyhow::Error>,
+    pub problem: Option<anyhow::Error>,
     last_restore_point: Option<RestorePoint>,
 }
 
 /// Returns the periods that begin at the backups of an inventory. Those of each chain are in the order of its log.
-pub(crate) async fn periods(inventory: &Inventory) -> anyhow::Result<Vec<Period>> {
+pub async fn periods(inventory: &Inventory) -> anyhow::Result<Vec<Period>> {
     let mut chains = lineage::chains(inventory).await?;
     chains.sort_by_key(|chain| chain.bases.first().map(|base| base.backup.order()));
     let mut periods = Vec::new();
@@ -80,7 +80,7 @@ impl Period {
         self.bases.push(base.clone());
     }
 
-    pub(crate) fn has_base(&self, backup: &StoredBackup) -> bool {
+    pub fn has_base(&self, backup: &StoredBackup) -> bool {
         self.bases.iter().any(|base| base.backup.directory.name() == backup.directory.name())
     }
 
@@ -95,12 +95,12 @@ impl Period {
     }
 
     /// Size of the files of the chain in this period.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.chain.bytes(self.first_base().after_file + 1..=self.last_file())
     }
 
     /// Reads all files, and compares them with their checksums. With a key file, it also decrypts them.
-    pub(crate) async fn verify(&mut self, key_file: Option<&Path>) -> anyhow::Result<()> {
+    pub async fn verify(&mut self, key_file: Option<&Path>) -> anyhow::Result<()> {
         let keys = key_file.map(|path| SecretKeys::read(path, &[])).transpose()?;
         let mut reached = self.first_millis;
         let mut files = self.chain.download(self.first_base().after_file + 1..=self.last_file());

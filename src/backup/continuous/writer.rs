@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use durahub_base::telemetry::metrics::{BACKUP_GAPS, BACKUP_LOG_BYTES};
 use durahub_cluster::backup::log_source::{Cut, has_program_commands};
 use futures::future::try_join_all;
 use metrics::counter;
@@ -19,12 +20,11 @@ use super::archiver::Archiver;
 use super::chain::{Chain, chain_name, file_name};
 use super::coverage::{Coverage, Streak};
 use super::file::{self, Defect, Entries, FileSummary, RestorePoint};
-use crate::backup::buckets::is_archived;
-use crate::backup::encryption::PublicKeys;
-use crate::backup::manifest::{CLOCK_TOLERANCE_MILLIS, NANOS_PER_MILLI};
-use crate::backup::record::Record;
-use crate::backup::schedule::BackupSchedule;
-use crate::telemetry::metrics::{BACKUP_GAPS, BACKUP_LOG_BYTES};
+use crate::buckets::is_archived;
+use crate::encryption::PublicKeys;
+use crate::manifest::{CLOCK_TOLERANCE_MILLIS, NANOS_PER_MILLI};
+use crate::record::Record;
+use crate::schedule::BackupSchedule;
 
 /// Entries of this size become a file without waiting for the next restore point.
 const FILE_BYTES: usize = 4 << 20;

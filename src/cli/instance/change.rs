@@ -4,6 +4,13 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow};
+use durahub_api::actions::{
+    CancelOptions, LATE_STOP_NOTE, NoEffect, RestartOptions, ResumeOptions, SuspendOptions,
+    TerminateOptions, no_effect_with,
+};
+use durahub_api::changes::WaivedHandler;
+use durahub_api::model::{Action, Instance};
+use durahub_base::input::{file, payload};
 use durahub_proto::{ErrorReason, Text, wire};
 use serde::Serialize;
 use serde_json::json;
@@ -11,24 +18,17 @@ use tonic::{Code, Status};
 
 use super::read::{ORCHESTRATIONS, read_instance};
 use super::{Input, StartArgs, StatusName, Until, read, statuses};
-use crate::api::actions::{
-    CancelOptions, LATE_STOP_NOTE, NoEffect, RestartOptions, ResumeOptions, SuspendOptions,
-    TerminateOptions, no_effect_with,
-};
-use crate::api::changes::WaivedHandler;
-use crate::api::model::{Action, Instance};
-use crate::cli::connect::{MAX_MESSAGE, Output, Rpc, ServerArgs};
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::rest::{Rest, RestCall};
-use crate::cli::{json, output};
-use crate::input::{file, payload};
+use crate::connect::{MAX_MESSAGE, Output, Rpc, ServerArgs};
+use crate::failure::{Failure, Reason};
+use crate::rest::{Rest, RestCall};
+use crate::{json, output};
 
 /// The rest of a message is for the other fields of the request.
 const PAYLOAD_BYTES: usize = MAX_MESSAGE - (64 << 10);
 
 impl Input {
     /// Reads the payload. Returns `None` if the arguments contain no payload.
-    pub(in crate::cli) fn payload(self) -> anyhow::Result<Option<Text>> {
+    pub(crate) fn payload(self) -> anyhow::Result<Option<Text>> {
         let Some(path) = self.input_file else { return Ok(self.input.map(Text::from)) };
         let name = format!("--input-file {}", path.display());
         let text = if path == Path::new("-") {

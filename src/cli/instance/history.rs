@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
+use durahub_api::model::{InstanceStatus, Time};
+use durahub_engine::repair::{Pairing, StepChange};
 use durahub_proto::wire;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use serde_json::{Value, json};
 
 use super::read;
-use crate::api::model::{InstanceStatus, Time};
-use crate::cli::connect::{MAX_MESSAGE, Output, Rpc};
-use crate::cli::failure::Failure;
-use crate::cli::output;
-use crate::engine::repair::{Pairing, StepChange};
+use crate::connect::{MAX_MESSAGE, Output, Rpc};
+use crate::failure::Failure;
+use crate::output;
 
 /// Event fields that the table shows, in this order.
 const DETAIL_FIELDS: &[&str] = &[
@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `durahub instance history`.
 #[derive(Args, Debug)]
-pub(in crate::cli) struct HistoryArgs {
+pub struct HistoryArgs {
     /// Id of the instance.
     id: String,
     /// Execution id of the history. Default: the current execution.

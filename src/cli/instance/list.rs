@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
+use durahub_api::model::{Count, Failures, Instance, InstancePage};
+use durahub_base::input::duration;
+use durahub_base::input::words::exactly;
 use serde_json::{Value, json};
 
 use super::{Filter, ORCHESTRATIONS, show};
-use crate::api::model::{Count, Failures, Instance, InstancePage};
-use crate::cli::connect::Output;
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::output;
-use crate::cli::reconnect::Reconnect;
-use crate::cli::rest::{PAGE_MAX, Rest};
-use crate::cli::values::{filter_text, parse_tag};
-use crate::input::duration;
-use crate::input::words::exactly;
+use crate::connect::Output;
+use crate::failure::{Failure, Reason};
+use crate::output;
+use crate::reconnect::Reconnect;
+use crate::rest::{PAGE_MAX, Rest};
+use crate::values::{filter_text, parse_tag};
 
 /// With `--watch`, the command reads the list again after this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct ListArgs {
+pub struct ListArgs {
     /// Filter in the language of the dashboard, such as 'status:failed ended:-1h'. An instance must match all words:
     /// status:failed,terminated name:Order* error:TimeoutError message:credit created:today
     /// ended:2026-01-31..2026-02-02 id:order-* tag:tenant=acme version:2 root:yes parent:order-7 idle:10m held:yes

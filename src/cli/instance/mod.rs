@@ -29,6 +29,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use durahub_api::actions::{
+    CancelOptions, PurgeOptions, RestartOptions, ResumeOptions, SuspendOptions, TerminateOptions,
+};
+use durahub_base::input::duration;
+use durahub_base::input::words::key_and_value;
 use durahub_proto::wire::OrchestrationStatus;
 use prost_types::Timestamp;
 
@@ -37,18 +42,13 @@ use super::failure::{Failure, Reason};
 use super::values::{
     Period, add_parser, parse_future_time, parse_json, parse_period, parse_tag, parse_time,
 };
-use crate::api::actions::{
-    CancelOptions, PurgeOptions, RestartOptions, ResumeOptions, SuspendOptions, TerminateOptions,
-};
-use crate::input::duration;
-use crate::input::words::key_and_value;
 
-pub(super) use preview::preview_text;
-pub(super) use read::{ORCHESTRATIONS, read_instance};
-pub(super) use steps::{read_executions, read_steps};
+pub(crate) use preview::preview_text;
+pub(crate) use read::{ORCHESTRATIONS, read_instance};
+pub(crate) use steps::{read_executions, read_steps};
 
 #[derive(Debug, Subcommand)]
-pub(super) enum InstanceCommand {
+pub enum InstanceCommand {
     /// Start an orchestration and print its instance id.
     Start(StartArgs),
     /// Show one instance.
@@ -148,7 +148,7 @@ pub(super) enum InstanceCommand {
 /// An instance, and the options of an action.
 #[derive(Args, Debug)]
 #[command(mut_args(add_parser))]
-pub(super) struct ActionArgs<T: Args> {
+pub struct ActionArgs<T: Args> {
     /// Id of the instance.
     id: String,
     #[command(flatten)]
@@ -157,7 +157,7 @@ pub(super) struct ActionArgs<T: Args> {
 
 /// Arguments for a payload.
 #[derive(Args, Clone, Debug)]
-pub(super) struct Input {
+pub struct Input {
     /// Payload as JSON. A text needs quotation marks, such as '"Ann"'.
     #[arg(long, value_name = "JSON", value_parser = parse_json)]
     input: Option<String>,
@@ -171,7 +171,7 @@ pub(super) struct Input {
 
 /// Argument for the time limit of a wait.
 #[derive(Args, Clone, Debug)]
-pub(super) struct Timeout {
+pub struct Timeout {
     /// Time limit for the wait, such as 30s or 5m. Default: no limit.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     timeout: Option<Duration>,
@@ -179,7 +179,7 @@ pub(super) struct Timeout {
 
 /// Arguments of commands that can wait for the end of the instance.
 #[derive(Args, Clone, Debug)]
-pub(super) struct Watch {
+pub struct Watch {
     /// Print the instance after each change, until it ends. If it does not change, print what it waits for.
     #[arg(long)]
     watch: bool,
@@ -189,7 +189,7 @@ pub(super) struct Watch {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct StartArgs {
+pub struct StartArgs {
     /// Name of the orchestrator.
     name: String,
     /// Id of the new instance. Default: the server creates an id.
@@ -217,7 +217,7 @@ pub(super) struct StartArgs {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct PurgeArgs {
+pub struct PurgeArgs {
     /// Ids of the instances to delete.
     #[arg(conflicts_with_all = ["status", "created_from", "created_to"])]
     ids: Vec<String>,
@@ -269,7 +269,7 @@ impl Filter {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Until {
+pub enum Until {
     /// The instance has started.
     Start,
     /// The instance has ended.
@@ -348,7 +348,7 @@ impl InstanceCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(
+pub async fn run(
     command: InstanceCommand,
     server: &ServerArgs,
     task_hub: &str,

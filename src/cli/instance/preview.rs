@@ -1,15 +1,16 @@
 //! Prints the preview of a repair, a rewind, a reset, the change of a step, or a job.
 
-use crate::api::model::{RepairGroup, RepairPreview, Treatment};
-use crate::cli::connect::Output;
-use crate::cli::failure::Failure;
-use crate::cli::{json, output};
+use durahub_api::model::{RepairGroup, RepairPreview, Treatment};
+
+use crate::connect::Output;
+use crate::failure::Failure;
+use crate::{json, output};
 
 /// A row of the table names this many instances.
 const NAMED_INSTANCES: usize = 3;
 
 /// The repeated side effects, the table of a repair, the other effects, and then the warnings.
-pub(in crate::cli) fn preview_text(preview: &RepairPreview) -> String {
+pub(crate) fn preview_text(preview: &RepairPreview) -> String {
     let (repeats, notes): (Vec<_>, Vec<_>) =
         preview.lines().into_iter().partition(|it| it.is_repeat);
     let mut lines = Vec::from_iter(repeats.iter().map(|it| format!("REPEATS: {}", it.text)));

@@ -1,18 +1,18 @@
 //! `durahub instance purge`: deletes ended instances.
 
+use durahub_api::actions::no_effect;
+use durahub_api::model::Action;
+use durahub_base::telemetry::logs;
 use durahub_proto::{ErrorReason, wire};
 use serde_json::json;
 use wire::purge_instances_request::Request as Selection;
 
 use super::{Filter, PurgeArgs, StatusName, read, statuses};
-use crate::api::actions::no_effect;
-use crate::api::model::Action;
-use crate::cli::connect::{Output, Rpc, ServerArgs};
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::rest::Rest;
-use crate::cli::values::Period;
-use crate::cli::{confirm, output};
-use crate::telemetry::logs;
+use crate::connect::{Output, Rpc, ServerArgs};
+use crate::failure::{Failure, Reason};
+use crate::rest::Rest;
+use crate::values::Period;
+use crate::{confirm, output};
 
 pub(super) async fn run(
     rest: &Rest,

@@ -1,19 +1,19 @@
 //! `durahub instance raise`: sends an external event, which can have a key and can start its orchestration.
 
 use clap::Args;
+use durahub_api::changes::{EventRequest, StartRequest};
+use durahub_api::model::SentEvent;
 use durahub_proto::wire;
 
 use super::change::Target;
 use super::{Input, ORCHESTRATIONS, StatusName};
-use crate::api::changes::{EventRequest, StartRequest};
-use crate::api::model::SentEvent;
-use crate::cli::connect::Output;
-use crate::cli::failure::Failure;
-use crate::cli::json;
-use crate::cli::values::{parse_json, parse_tag};
+use crate::connect::Output;
+use crate::failure::Failure;
+use crate::json;
+use crate::values::{parse_json, parse_tag};
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct RaiseArgs {
+pub struct RaiseArgs {
     /// Id of the instance.
     pub(super) id: String,
     /// Name of the event.

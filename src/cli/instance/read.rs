@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use durahub_api::model::{Instance, InstanceStatus, Items, RetentionNote, Time, WaitingReason};
 use durahub_proto::{ErrorReason, wire};
 use tokio::time::Instant;
 
 use super::{Until, show};
-use crate::api::model::{Instance, InstanceStatus, Items, RetentionNote, Time, WaitingReason};
-use crate::cli::connect::{Output, Rpc};
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::reconnect::{RETRY_INTERVAL, Reconnect};
-use crate::cli::rest::Rest;
-use crate::cli::{json, output};
+use crate::connect::{Output, Rpc};
+use crate::failure::{Failure, Reason};
+use crate::reconnect::{RETRY_INTERVAL, Reconnect};
+use crate::rest::Rest;
+use crate::{json, output};
 
 /// With `--watch`, the command requests the instance again after this time. The protocol has no call that reports every
 /// change.
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The first segment of the paths of instances.
-pub(in crate::cli) const ORCHESTRATIONS: &str = "orchestrations";
+pub(crate) const ORCHESTRATIONS: &str = "orchestrations";
 
 pub(super) async fn get(
     rest: &Rest,
@@ -32,7 +32,7 @@ pub(super) async fn get(
 }
 
 /// The failure stays even without `payloads`.
-pub(in crate::cli) async fn read_instance(
+pub(crate) async fn read_instance(
     rest: &Rest,
     id: &str,
     payloads: bool,

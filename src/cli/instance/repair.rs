@@ -3,22 +3,21 @@
 use std::time::Duration;
 
 use clap::Args;
+use durahub_api::actions::FamilyOptions;
+use durahub_api::model::{RepairGroup, RepairPreview, Treatment};
+use durahub_base::telemetry::logs;
 use durahub_proto::{ErrorReason, Text};
 use futures::{StreamExt as _, stream};
-
 use tokio::time::Instant;
 
 use super::preview::{preview_text, print};
 use super::read::get_state;
 use super::{ActionArgs, ORCHESTRATIONS, Timeout};
-use crate::api::actions::FamilyOptions;
-use crate::api::model::{RepairGroup, RepairPreview, Treatment};
-use crate::cli::connect::{Output, ServerArgs};
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::reconnect::Reconnect;
-use crate::cli::rest::{Rest, RestCall};
-use crate::cli::{confirm, output};
-use crate::telemetry::logs;
+use crate::connect::{Output, ServerArgs};
+use crate::failure::{Failure, Reason};
+use crate::reconnect::Reconnect;
+use crate::rest::{Rest, RestCall};
+use crate::{confirm, output};
 
 /// Each pass that repairs a child rewrites its parent's history. So the pause between two passes doubles.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -30,7 +29,7 @@ const READS_AT_ONCE: usize = 16;
 const NOTHING: &str = "Nothing is left to repair.";
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct RepairArgs {
+pub struct RepairArgs {
     #[command(flatten)]
     pub(super) action: ActionArgs<FamilyOptions>,
     /// Only show what would happen.

@@ -1,21 +1,21 @@
 //! `durahub instance rewind` and `durahub instance reset`.
 
 use clap::Args;
+use durahub_api::actions::{ResetOptions, RewindOptions};
+use durahub_api::model::RepairPreview;
 use serde_json::json;
 
 use super::preview::{preview_text, print};
 use super::{ActionArgs, ORCHESTRATIONS};
-use crate::api::actions::{ResetOptions, RewindOptions};
-use crate::api::model::RepairPreview;
-use crate::cli::connect::Output;
-use crate::cli::failure::Failure;
-use crate::cli::rest::Rest;
-use crate::cli::{confirm, output};
+use crate::connect::Output;
+use crate::failure::Failure;
+use crate::rest::Rest;
+use crate::{confirm, output};
 
 const NO_STEP: &str = "No step runs again.";
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct RewindArgs {
+pub struct RewindArgs {
     #[command(flatten)]
     pub(super) action: ActionArgs<RewindOptions>,
     /// Only show what would happen.
@@ -27,7 +27,7 @@ pub(in crate::cli) struct RewindArgs {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct ResetArgs {
+pub struct ResetArgs {
     #[command(flatten)]
     action: ActionArgs<ResetOptions>,
     /// Only show what would happen.

@@ -1,9 +1,9 @@
 //! Formats orchestrations: as tables for people, and as JSON for programs.
 
+use durahub_api::model::{Ending, Failure, Instance, WaitingFor, WaitingReason};
 use serde_json::{Value, json};
 
-use crate::api::model::{Ending, Failure, Instance, WaitingFor, WaitingReason};
-use crate::cli::output::{self, age, escape_controls, first_line, status_name, time};
+use crate::output::{self, age, escape_controls, first_line, status_name, time};
 
 /// Formats a list of instances as a table. It has a column for errors only if an instance has one.
 pub(super) fn table(instances: &[Instance]) -> String {

@@ -1,23 +1,23 @@
 //! Commands that show the steps of an instance, and that change one. They print the JSON of the REST API.
 
 use clap::Args;
+use durahub_api::model::{
+    ChangedStep, ExecutionInfo, Items, RepairPreview, Step, StepAction, StepKind, StepRequest,
+    StepState,
+};
 use serde_json::json;
 
 use super::ORCHESTRATIONS;
 use super::preview::{preview_text, print};
-use crate::api::model::{
-    ChangedStep, ExecutionInfo, Items, RepairPreview, Step, StepAction, StepKind, StepRequest,
-    StepState,
-};
-use crate::cli::connect::Output;
-use crate::cli::failure::Failure;
-use crate::cli::json::{self, cell};
-use crate::cli::rest::Rest;
-use crate::cli::values::parse_json;
-use crate::cli::{confirm, output};
+use crate::connect::Output;
+use crate::failure::Failure;
+use crate::json::{self, cell};
+use crate::rest::Rest;
+use crate::values::parse_json;
+use crate::{confirm, output};
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct StepArgs {
+pub struct StepArgs {
     /// Id of the instance.
     id: String,
     /// Number of the step, or its name if no other open step or queued event has this name.
@@ -71,7 +71,7 @@ fn step_row(step: &Step) -> [String; 6] {
     ]
 }
 
-pub(in crate::cli) async fn read_steps(
+pub(crate) async fn read_steps(
     rest: &Rest,
     id: &str,
     execution: &str,
@@ -87,7 +87,7 @@ pub(super) fn print_steps(steps: Vec<Step>, format: Output) -> anyhow::Result<()
     }
 }
 
-pub(in crate::cli) async fn read_executions(
+pub(crate) async fn read_executions(
     rest: &Rest,
     id: &str,
 ) -> Result<Items<ExecutionInfo>, Failure> {

@@ -4,18 +4,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use durahub_api::model::{HeldTurn, Instance, InstanceStatus, StepKind, StepState};
 use durahub_proto::wire;
+use durahub_runtime::policy::hold_on::HoldOn;
+use durahub_runtime::policy::past_inputs::omit_inputs;
 
 use super::scheduler::Scheduler;
 use super::steps;
 use super::verdict::{Replay, Verdict, judge_termination};
-use crate::api::model::{HeldTurn, Instance, InstanceStatus, StepKind, StepState};
-
-use crate::cli::failure::{Failure, Reason};
-use crate::cli::instance::{ORCHESTRATIONS, read_executions, read_instance, read_steps};
-use crate::cli::rest::Rest;
-use crate::policy::hold_on::HoldOn;
-use crate::policy::past_inputs::omit_inputs;
+use crate::failure::{Failure, Reason};
+use crate::instance::{ORCHESTRATIONS, read_executions, read_instance, read_steps};
+use crate::rest::Rest;
 
 pub(super) struct Checker {
     rest: Rest,

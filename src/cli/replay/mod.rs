@@ -15,6 +15,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::Args;
+use durahub_api::model::Instance;
+use durahub_base::auth;
+use durahub_base::input::duration;
+use durahub_base::telemetry::logs;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -29,10 +33,6 @@ use super::instance::ORCHESTRATIONS;
 use super::output;
 use super::rest::Rest;
 use super::values::filter_text;
-use crate::api::model::Instance;
-use crate::auth;
-use crate::input::duration;
-use crate::telemetry::logs;
 
 /// Number of histories that the command reads and sends at the same time.
 const AT_ONCE: usize = 16;
@@ -43,7 +43,7 @@ const SECRET_LENGTH_MIN: usize = 16;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
-pub(super) struct ReplayArgs {
+pub struct ReplayArgs {
     /// Filter as in durahub instance list, such as 'name:OrderFlow'. Without the word status:, the command checks the
     /// running, the suspended and the held instances.
     #[arg(value_name = "FILTER")]
@@ -71,7 +71,7 @@ pub(super) struct ReplayArgs {
     hub: HubArg,
 }
 
-pub(super) async fn run(args: ReplayArgs) -> anyhow::Result<()> {
+pub async fn run(args: ReplayArgs) -> anyhow::Result<()> {
     let task_hub = args.server.task_hub(&args.hub)?;
     let rest = args.server.open(&task_hub).await?;
     let instances = list(&rest, &filter_text(&args.words)).await?;

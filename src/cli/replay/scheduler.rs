@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use durahub_api::model::Instance;
 use durahub_proto::{Extensions, wire};
 use futures::future::{BoxFuture, Ready, ready};
 use futures::{FutureExt as _, stream};
@@ -22,7 +23,6 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::verdict::Replay;
-use crate::api::model::Instance;
 
 /// The SDKs accept messages of 4 MiB (R1.23). A worker must request a history above this size separately.
 const HISTORY_BYTES: usize = (4 << 20) - (128 << 10);

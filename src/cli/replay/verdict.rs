@@ -1,15 +1,14 @@
 //! Prepares a history for its replay, and judges the worker's answer.
 
 use bytes::Bytes;
+use durahub_base::clock;
+use durahub_engine::time::timestamp;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType;
 use durahub_proto::wire::{self, OrchestrationStatus};
+use durahub_runtime::policy::hold_on::HoldOn;
 use prost::Message as _;
-
-use crate::clock;
-use crate::engine::time::timestamp;
-use crate::policy::hold_on::HoldOn;
 
 const ENDS_EARLY: &str = "the new code ends where the history goes on";
 

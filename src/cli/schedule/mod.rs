@@ -4,6 +4,8 @@ mod settings;
 mod show;
 
 use clap::{Args, Subcommand};
+use durahub_api::model::{AddedRuns, BackfillRequest, Overlap, ScheduleSettings, ServerSchedule};
+use durahub_base::input::cron;
 use durahub_proto::ErrorReason;
 use serde_json::json;
 use tonic::Code;
@@ -15,15 +17,13 @@ use super::json::cell;
 use super::output;
 use super::rest::Rest;
 use super::values::Boundary;
-use crate::api::model::{AddedRuns, BackfillRequest, Overlap, ScheduleSettings, ServerSchedule};
-use crate::input::cron;
 
 const EXAMPLES: &str = r#"Examples:
   durahub schedule create nightly --cron "0 3 * * mon-fri" --zone Europe/Berlin --start report --input '{"days":1}'
   durahub schedule create poll --every 10m --jitter 30s --overlap skip --start fetch"#;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum ScheduleCommand {
+pub enum ScheduleCommand {
     /// Create a schedule.
     ///
     /// Each planned time starts one orchestration with an id such as nightly-2030-01-31T02:00:00Z. The orchestration has
@@ -88,7 +88,7 @@ pub(super) enum ScheduleCommand {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Name {
+pub struct Name {
     /// Name of the schedule.
     name: String,
 }
@@ -100,7 +100,7 @@ impl ChangesData for ScheduleCommand {
 }
 
 /// Runs a command and prints its output.
-pub(super) async fn run(
+pub async fn run(
     command: ScheduleCommand,
     server: &ServerArgs,
     task_hub: &str,

@@ -2,13 +2,12 @@
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-
+use durahub_api::model::{Overlap, ScheduleSettings, Time};
+use durahub_base::input::{choice, cron, duration};
 use prost_types::Timestamp;
 
-use crate::api::model::{Overlap, ScheduleSettings, Time};
-use crate::cli::instance::Input;
-use crate::cli::values::{Boundary, parse_tag};
-use crate::input::{choice, cron, duration};
+use crate::instance::Input;
+use crate::values::{Boundary, parse_tag};
 
 /// The settings that `--unset` can remove.
 pub(super) const OPTIONAL: [&str; 8] =
@@ -16,7 +15,7 @@ pub(super) const OPTIONAL: [&str; 8] =
 
 /// Settings of a schedule. An omitted flag changes nothing.
 #[derive(Args, Debug)]
-pub(in crate::cli) struct Settings {
+pub struct Settings {
     /// Planned times as minute, hour, day, month and weekday, or @hourly, @daily, @weekly, @monthly or @yearly. Can be
     /// repeated.
     ///

@@ -1,12 +1,12 @@
 //! Prints schedules.
 
+use durahub_api::model::{ScheduleGap, ScheduleSettings, ServerSchedule, Time};
+use durahub_base::clock::exact_duration;
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 
-use crate::api::model::{ScheduleGap, ScheduleSettings, ServerSchedule, Time};
-use crate::cli::connect::Output;
-use crate::cli::output::{self, escape_controls, status_name};
-use crate::clock::exact_duration;
+use crate::connect::Output;
+use crate::output::{self, escape_controls, status_name};
 
 pub(super) fn print_list(format: Output, schedules: &[ServerSchedule]) -> anyhow::Result<()> {
     if format == Output::Json {

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use durahub_base::auth::code_of;
+use durahub_base::telemetry::metrics as names;
 use metrics::{Counter, Histogram, counter, histogram};
 use prost::Message as _;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
-
-use crate::auth::code_of;
-use crate::telemetry::metrics as names;
 
 /// Methods whose calls stay open until a client cancels them or an instance changes. Their duration is not measured,
 /// because it says nothing about the speed of the server.

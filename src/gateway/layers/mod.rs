@@ -8,6 +8,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use durahub_api::Api;
+use durahub_base::admission::fair_queue::FairQueue;
+use durahub_base::admission::throttle;
+use durahub_base::auth::{CallRule, DEFAULT_HUB, Requirement, rpc};
+use durahub_base::clock;
+use durahub_base::tls::ConnectionInfo;
+use durahub_engine::HubId;
 use durahub_proto::ErrorReason;
 use durahub_proto::peer::RejectedClient;
 use futures::TryFutureExt as _;
@@ -20,13 +27,6 @@ use tonic::{Code, Status};
 
 use super::completions::CompletionMethod;
 use super::{CallGuards, Services};
-use crate::admission::fair_queue::FairQueue;
-use crate::admission::throttle;
-use crate::api::Api;
-use crate::auth::{CallRule, DEFAULT_HUB, Requirement, rpc};
-use crate::clock;
-use crate::engine::HubId;
-use crate::tls::ConnectionInfo;
 use call_metrics::CallMetrics;
 
 /// The gRPC services. Every call passes metrics, authorization, deadline and limits before it reaches its service.

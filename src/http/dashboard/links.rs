@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use durahub_api::model::{ItemKind, entity_name};
 use maud::Render;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::assets;
-use crate::api::model::{ItemKind, entity_name};
-use crate::http::parameters::{ID_IN_QUERY, Parameters};
+use crate::parameters::{ID_IN_QUERY, Parameters};
 
 /// The characters that a URL must encode. `@` and `:` stay readable, because most ids and filters contain them.
 const ENCODED: &AsciiSet =
@@ -39,7 +39,7 @@ pub(crate) struct Link {
 
 impl Link {
     /// Sets a parameter of the query. The empty value removes the parameter.
-    pub(in crate::http) fn with(mut self, name: &str, value: impl ToString) -> Link {
+    pub(crate) fn with(mut self, name: &str, value: impl ToString) -> Link {
         self.query.set(name, value);
         self
     }

@@ -8,17 +8,17 @@ use axum::extract::{RawQuery, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use durahub_api::model::{SECOND, Time, excerpt};
+use durahub_base::auth::Credentials;
 use maud::html;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tonic::Status;
 
 use super::links::{Link, Links};
 use super::parts::frame;
-use crate::api::model::{SECOND, Time, excerpt};
-use crate::auth::Credentials;
-use crate::http::parameters::Parameters;
-use crate::http::protection::text_of;
-use crate::http::{HttpState, cookies};
+use crate::parameters::Parameters;
+use crate::protection::text_of;
+use crate::{HttpState, cookies};
 
 /// Size and time limit for the login form. Its sender has no credentials yet.
 const FORM_BYTES: usize = 32 << 10;
@@ -56,7 +56,7 @@ pub(super) fn required(
     // A login that fails before its end must not be renewed, because the browser would go round in circles.
     let end = cookies::get(&request.headers, RENEW_COOKIE).and_then(|end| end.parse::<i64>().ok());
     let can_renew =
-        port.oidc.is_some() && end.is_some_and(|end| end <= crate::clock::now() / SECOND);
+        port.oidc.is_some() && end.is_some_and(|end| end <= durahub_base::clock::now() / SECOND);
     let is_navigation =
         text_of(&request.headers, header::ACCEPT).is_some_and(|it| it.starts_with("text/html"));
     if can_renew && is_navigation && request.method == Method::GET {
@@ -110,7 +110,7 @@ fn form(port: &HttpState, status: StatusCode, next: &str, problem: Option<&str>)
 pub(super) async fn with_token(State(port): Port, headers: HeaderMap, body: Body) -> Response {
     let body = tokio::time::timeout(FORM_TIMEOUT, axum::body::to_bytes(body, FORM_BYTES)).await;
     let fields = Parameters::decode(&body.ok().and_then(Result::ok).unwrap_or_default());
-    let token = crate::input::file::token(fields.get("token"));
+    let token = durahub_base::input::file::token(fields.get("token"));
     log_in(&port, &headers, token, fields.get("next"), false).await
 }
 
@@ -139,7 +139,7 @@ async fn log_in(
         Err(error) => return failed(port, next, &error.to_string()),
     };
     let seconds =
-        expires.map(|expires| Time(expires).since(Time(crate::clock::now())) / SECOND + 1);
+        expires.map(|expires| Time(expires).since(Time(durahub_base::clock::now())) / SECOND + 1);
     let mut stored =
         cookies::store_token(session.as_deref().unwrap_or(token), seconds, is_https(port, headers));
     let end = match expires {

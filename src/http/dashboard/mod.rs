@@ -21,13 +21,13 @@ use axum::routing::{MethodFilter, get, post};
 use super::HttpState;
 
 use links::Section;
-pub(super) use links::{Link, Links};
+pub(crate) use links::{Link, Links};
 use page::{hub_route, route};
 
 /// Beginning of the dashboard URLs of Microsoft's emulator. Tools such as Aspire create links of this form.
 const EMULATOR: &str = "/subscriptions/{subscription}/schedulers/{scheduler}/taskhubs/{taskhub}";
 
-pub(super) fn router() -> Router<Arc<HttpState>> {
+pub(crate) fn router() -> Router<Arc<HttpState>> {
     use Section::{
         Cluster, Entities, Health, Jobs, Limits, Orchestrations, Overview, Schedules, Workers,
     };

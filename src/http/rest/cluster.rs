@@ -2,13 +2,13 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use durahub_api::model::{AdvanceTime, AdvancedTime, Cluster, ClusterChange, Time};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::model::{AdvanceTime, AdvancedTime, Cluster, ClusterChange, Time};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use durahub_api::model::{ChangeTag, EntityDetails, HubView, Instance, Watched};
 use durahub_proto::ErrorReason;
 use serde::Serialize;
 
 use super::Problem;
 use super::request::ApiRequest;
-use crate::api::model::{ChangeTag, EntityDetails, HubView, Instance, Watched};
 
 /// The header `If-None-Match` or `If-Match`.
 pub(super) struct KnownTags {

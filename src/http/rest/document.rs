@@ -2,12 +2,12 @@
 
 use std::sync::LazyLock;
 
+use durahub_api::model::LimitTarget;
 use serde_json::{Value, json};
 use utoipa::PartialSchema as _;
 
 use super::problem::{PROBLEM_TYPES, ProblemBody};
 use super::request::{DEFAULT_LIMIT, LIMIT_MAX};
-use crate::api::model::LimitTarget;
 
 /// The OpenAPI document of the REST API.
 pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {

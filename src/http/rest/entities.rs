@@ -5,17 +5,17 @@ use std::time::Duration;
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::changes::{
+    CallEntity, CallRequest, ChangeSdkSchedule, DeleteEntity, PurgeEntity, SignalEntity,
+    SignalRequest,
+};
+use durahub_api::model::{
+    DeletedEntity, Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange,
+};
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::{
-    CallEntity, CallRequest, ChangeSdkSchedule, DeleteEntity, PurgeEntity, SignalEntity,
-    SignalRequest,
-};
-use crate::api::model::{
-    DeletedEntity, Entity, EntityCall, EntityDetails, Items, Lock, Schedule, ScheduleChange,
-};
 
 /// Time for which a call without the header `Prefer` waits. Many proxies end a request after a minute.
 const CALL_WAIT: Duration = Duration::from_secs(30);

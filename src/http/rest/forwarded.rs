@@ -5,34 +5,31 @@ use std::sync::{Arc, OnceLock};
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderValue, Request, header};
+use durahub_api::instances::keyed_requests::KEY_HEADER;
+use durahub_base::admission::throttle::RequestReservation;
+use durahub_base::tls::ConnectionInfo;
 use durahub_proto::own::{RestRequest, RestResponse};
 use tonic::Status;
 use tonic::codegen::Service as _;
 
 use super::Warnings;
-use crate::admission::throttle::RequestReservation;
-use crate::api::instances::keyed_requests::KEY_HEADER;
-use crate::http::HttpState;
-use crate::tls::ConnectionInfo;
+use crate::HttpState;
 
 /// The REST API for the gRPC port. It also works if the HTTP port serves no dashboard.
 #[derive(Clone)]
-pub(crate) struct RestForwarder {
+pub struct RestForwarder {
     state: Arc<HttpState>,
     /// The first request creates the router, so that the start of a node does not wait for it.
     router: Arc<OnceLock<Router>>,
 }
 
 impl RestForwarder {
-    pub(crate) fn new(state: Arc<HttpState>) -> RestForwarder {
+    pub fn new(state: Arc<HttpState>) -> RestForwarder {
         RestForwarder { state, router: Arc::default() }
     }
 
     /// The error of the request is the error of the call.
-    pub(crate) async fn forward(
-        &self,
-        call: tonic::Request<RestRequest>,
-    ) -> Result<RestResponse, Status> {
+    pub async fn forward(&self, call: tonic::Request<RestRequest>) -> Result<RestResponse, Status> {
         let mut request = request_in(call)?;
         let warnings = Warnings::of(&mut request);
         let router = self.router.get_or_init(|| super::router().with_state(self.state.clone()));

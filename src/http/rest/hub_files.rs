@@ -3,15 +3,15 @@
 use axum::Json;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::Call;
+use durahub_api::changes::ApplyFile;
+use durahub_api::hubs::hub_file::{Report, RuleChange, RuleList};
+use durahub_api::model::LimitTarget;
 use durahub_proto::own;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::Call;
-use crate::api::changes::ApplyFile;
-use crate::api::hubs::hub_file::{Report, RuleChange, RuleList};
-use crate::api::model::LimitTarget;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(export_file, apply_file)).routes(routes!(list_rules, change_rule))

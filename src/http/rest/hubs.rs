@@ -2,20 +2,20 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use durahub_api::Call;
+use durahub_api::changes::{ChangeSettings, CreateHub, DeleteHub};
+use durahub_api::hub_settings::retention_values;
+use durahub_api::model::{
+    Backlog, Count, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange,
+    TaskHub, Time, UnclaimedName, Work, Worker,
+};
+use durahub_base::input::time::{Direction, TimeReader};
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::{ApiRequest, invalid};
 use super::{Answer, Problem, Routes};
-use crate::api::Call;
-use crate::api::changes::{ChangeSettings, CreateHub, DeleteHub};
-use crate::api::hub_settings::retention_values;
-use crate::api::model::{
-    Backlog, Count, Failures, HubCounts, HubHealth, Items, RefusedName, Series, SeriesRange,
-    TaskHub, Time, UnclaimedName, Work, Worker,
-};
-use crate::input::time::{Direction, TimeReader};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -3,6 +3,16 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::Call;
+use durahub_api::actions::{
+    ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ReasonRequest, RestartOptions,
+    TerminateOptions,
+};
+use durahub_api::changes::{EventRequest, InstanceAction, SendEvent, StartInstance, StartRequest};
+use durahub_api::model::{
+    Action, Count, HeldTurn, HistoryEvent, Instance, InstancePage, Items, RetentionNote,
+    SearchOptions, SentEvent, Step, StepDetails, StepKind, WaitingReason, Watched as _,
+};
 use tonic::{Code, Status};
 use utoipa_axum::routes;
 
@@ -10,17 +20,7 @@ use super::conditional::with_tag;
 use super::request::{ApiRequest, invalid};
 use super::waits::{Started, Waited};
 use super::{Answer, Problem, Routes};
-use crate::api::Call;
-use crate::api::actions::{
-    ActionRequest, CancelOptions, PurgeOptions, RaiseOptions, ReasonRequest, RestartOptions,
-    TerminateOptions,
-};
-use crate::api::changes::{EventRequest, InstanceAction, SendEvent, StartInstance, StartRequest};
-use crate::api::model::{
-    Action, Count, HeldTurn, HistoryEvent, Instance, InstancePage, Items, RetentionNote,
-    SearchOptions, SentEvent, Step, StepDetails, StepKind, WaitingReason, Watched as _,
-};
-use crate::http::{download, export};
+use crate::{download, export};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

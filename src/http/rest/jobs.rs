@@ -3,13 +3,13 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::changes::ChangeJob;
+use durahub_api::model::{CreatedJob, DryRun, Items, Job, JobRequest, JobState};
 use tonic::Status;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::ChangeJob;
-use crate::api::model::{CreatedJob, DryRun, Items, Job, JobRequest, JobState};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -2,12 +2,12 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use durahub_api::changes::ChangeLimit;
+use durahub_api::model::{Items, Limit, LimitChange, LimitSettings, LimitTarget};
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::ChangeLimit;
-use crate::api::model::{Items, Limit, LimitChange, LimitSettings, LimitTarget};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

@@ -31,10 +31,10 @@ use utoipa_axum::router::OpenApiRouter;
 
 use super::HttpState;
 
-pub(super) use document::DOCUMENT;
-pub(crate) use forwarded::RestForwarder;
-pub(super) use problem::{PROBLEM_TYPES, Problem, ProblemType};
-pub(super) use request::Warnings;
+pub(crate) use document::DOCUMENT;
+pub use forwarded::RestForwarder;
+pub(crate) use problem::{PROBLEM_TYPES, Problem, ProblemType};
+pub(crate) use request::Warnings;
 
 type Routes = OpenApiRouter<Arc<HttpState>>;
 
@@ -56,7 +56,7 @@ fn operations() -> Routes {
     Routes::new().nest("/api/v1", all.into_iter().fold(Routes::new(), Routes::merge))
 }
 
-pub(super) fn router() -> Router<Arc<HttpState>> {
+pub(crate) fn router() -> Router<Arc<HttpState>> {
     let unknown =
         async || Problem(Status::not_found("the API has no such path; /api lists all operations"));
     Router::from(operations())

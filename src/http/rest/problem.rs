@@ -70,7 +70,7 @@ impl ProblemType {
 }
 
 /// An error of the REST API.
-pub(crate) struct Problem(pub(crate) Status);
+pub(crate) struct Problem(pub Status);
 
 /// An error.
 #[derive(Serialize, ToSchema)]

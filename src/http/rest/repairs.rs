@@ -2,19 +2,18 @@
 
 use axum::Json;
 use axum::http::StatusCode;
-
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::actions::{ActionRequest, FamilyOptions, ResetOptions};
+use durahub_api::changes::{
+    ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler, WaivedHandler,
+};
+use durahub_api::model::{
+    ChangedStep, ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest,
+};
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::actions::{ActionRequest, FamilyOptions, ResetOptions};
-use crate::api::changes::{
-    ControlStep, RepairInstance, ResendActivities, ResentActivities, WaiveHandler, WaivedHandler,
-};
-use crate::api::model::{
-    ChangedStep, ExecutionInfo, Items, RepairOptions, RepairPreview, StepRequest,
-};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

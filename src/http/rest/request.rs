@@ -7,21 +7,21 @@ use axum::extract::{FromRequest, MatchedPath, Request};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use durahub_api::Call;
+use durahub_api::actions::ActionRequest;
+use durahub_api::changes::{InstanceAction, Operation};
+use durahub_api::instances::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
+use durahub_api::model::{HubView, excerpt};
+use durahub_base::input::{choice, file};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
 use super::{DOCUMENT, Problem, unused_headers, values};
-use crate::api::Call;
-use crate::api::actions::ActionRequest;
-use crate::api::changes::{InstanceAction, Operation};
-use crate::api::instances::keyed_requests::{IdempotencyKey, KEY_HEADER, id_from_key};
-use crate::api::model::{HubView, excerpt};
-use crate::http::HttpState;
-use crate::http::caller::Caller;
-use crate::http::parameters::Parameters;
-use crate::input::{choice, file};
+use crate::HttpState;
+use crate::caller::Caller;
+use crate::parameters::Parameters;
 
 /// Default and maximum number of items on a page.
 pub(super) const DEFAULT_LIMIT: usize = 50;
@@ -49,7 +49,7 @@ pub(super) struct ApiRequest {
 
 /// Sentences about a request that has succeeded, but has probably not done what its sender has meant.
 #[derive(Clone, Default)]
-pub(in crate::http) struct Warnings(Arc<Mutex<Sentences>>);
+pub(crate) struct Warnings(Arc<Mutex<Sentences>>);
 
 #[derive(Default)]
 struct Sentences {
@@ -59,7 +59,7 @@ struct Sentences {
 
 impl Warnings {
     /// Returns the list into which the handler of a request writes.
-    pub(in crate::http) fn of(request: &mut Request) -> Warnings {
+    pub(crate) fn of(request: &mut Request) -> Warnings {
         request.extensions_mut().get_or_insert_default::<Warnings>().clone()
     }
 
@@ -70,7 +70,7 @@ impl Warnings {
     }
 
     /// Adds a header `Durahub-Warning` for each warning.
-    pub(in crate::http) fn add_to(&self, headers: &mut HeaderMap) {
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
         let (no_effect, others) = self.take();
         for warning in no_effect.iter().chain(&others).take(WARNINGS_MAX) {
             let ascii = |c: char| {

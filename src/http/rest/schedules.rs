@@ -2,17 +2,17 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use durahub_api::changes::ChangeSchedule;
+use durahub_api::model::{
+    AddedRuns, BackfillRequest, Items, Overlap, ScheduleSettings, ServerSchedule,
+    ServerScheduleChange,
+};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 use super::request::ApiRequest;
 use super::{Answer, Problem, Routes};
-use crate::api::changes::ChangeSchedule;
-use crate::api::model::{
-    AddedRuns, BackfillRequest, Items, Overlap, ScheduleSettings, ServerSchedule,
-    ServerScheduleChange,
-};
 
 pub(super) fn routes() -> Routes {
     Routes::new()

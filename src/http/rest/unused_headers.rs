@@ -1,10 +1,9 @@
 //! Warns of headers that have no effect, although their sender relies on them. HTTP lets a server ignore such headers.
 
 use axum::http::{HeaderMap, Method};
+use durahub_api::instances::keyed_requests::KEY_HEADER;
+use durahub_base::input::prefer;
 use serde_json::Value;
-
-use crate::api::instances::keyed_requests::KEY_HEADER;
-use crate::input::prefer;
 
 /// `operation` is the part of the OpenAPI document for the request.
 pub(super) fn warnings(method: &Method, operation: &Value, headers: &HeaderMap) -> Vec<String> {

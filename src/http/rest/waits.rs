@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use durahub_api::instances::started_run::StartedRun;
+use durahub_api::model::{CallStatus, EntityCall, Failure, HubView, Instance, InstanceStatus};
+use durahub_base::input::prefer;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Problem;
 use super::request::ApiRequest;
-use crate::api::instances::started_run::StartedRun;
-use crate::api::model::{CallStatus, EntityCall, Failure, HubView, Instance, InstanceStatus};
-use crate::http::dashboard::{Link, Links};
-use crate::input::prefer;
+use crate::dashboard::{Link, Links};
 
 /// The port closes a connection after a similar time without a request, and so do most proxies.
 const WAIT_MAX: Duration = Duration::from_secs(600);

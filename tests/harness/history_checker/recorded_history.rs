@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use durahub::clock::Clock;
+use durahub_base::clock::Clock;
 use parking_lot::Mutex;
 
 use super::transfer_model::TransferModel;

@@ -8,7 +8,7 @@ use super::{CLUSTER_LIMIT, Cluster};
 use crate::wait::until_time;
 
 impl Cluster {
-    /// Lets the nodes log more from their next start on. `filter` is a list such as `durahub::api::instances::waits=debug`.
+    /// Lets the nodes log more from their next start on. `filter` is a list such as `durahub_api::instances::waits=debug`.
     pub fn log_also(&mut self, filter: &str) {
         for node in self.nodes.values_mut() {
             let mut variables = node.options_mut().env.iter_mut();

@@ -1,6 +1,6 @@
 //! Large inputs of steps, the child of an HTTP call, and the tag of a copy, while a cluster is upgraded.
 
-use durahub::engine::command::COMMAND_SET;
+use durahub_engine::command::COMMAND_SET;
 use harness::actions::{complete, continue_as_new, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;

@@ -201,7 +201,7 @@ async fn waits_at_a_follower_end_when_it_catches_up_by_a_snapshot() {
         ClusterOptions { partitions: 1, links: true, snapshot_every: 100, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
     cluster
-        .log_also("durahub::api::instances::waits=debug,durahub_cluster::raft::log_storage=debug");
+        .log_also("durahub_api::instances::waits=debug,durahub_cluster::raft::log_storage=debug");
     cluster.start_members_balanced().await;
     let leader = cluster.leader(1, 1).unwrap();
     let (follower, client) = (leader % 3 + 1, cluster.client(leader));

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use durahub::engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
+use durahub_engine::command::{BASELINE_COMMAND_SET, COMMAND_SET};
 use harness::actions::{complete, continue_as_new, fail, failure, schedule_task, start_child};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::{Answer, Request};

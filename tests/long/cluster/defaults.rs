@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use durahub::engine::command::COMMAND_SET;
+use durahub_engine::command::COMMAND_SET;
 use harness::actions::{complete, fail, failure, schedule_task};
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::rest::Request;

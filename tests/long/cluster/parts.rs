@@ -62,7 +62,7 @@ async fn every_gateway_serves_all_partitions_while_they_move() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_calls_return_at_every_gateway() {
     let mut cluster = Cluster::prepare(FIVE).await;
-    cluster.log_also("durahub::api::instances::waits=debug");
+    cluster.log_also("durahub_api::instances::waits=debug");
     cluster.start_members_balanced().await;
     let mut waits = Vec::new();
     for node in 1..=5 {

@@ -105,7 +105,9 @@ async fn first_start_after_a_restore_drops_no_damaged_rows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_waits_instead_of_ending_the_node() {
     let mut options = single_node(1);
-    options.env.push(("DURAHUB_LOG_LEVEL".into(), "info,durahub::leader::retention=debug".into()));
+    options
+        .env
+        .push(("DURAHUB_LOG_LEVEL".into(), "info,durahub_runtime::leader::retention=debug".into()));
     let mut server = TestServer::start_with(options).await;
     run_orders(&server.client()).await;
     compact(&server, 1);
@@ -197,7 +199,7 @@ async fn worker_that_cannot_stream_a_damaged_history_fails_nothing() {
 
 async fn cluster_with_cold_orders() -> Cluster {
     let mut cluster = prepare_cluster().await;
-    cluster.log_also("durahub::leader::retention=debug");
+    cluster.log_also("durahub_runtime::leader::retention=debug");
     cluster.start_members_balanced().await;
     run_orders(&cluster.client(1)).await;
     for id in 1..=3 {

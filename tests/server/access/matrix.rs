@@ -124,12 +124,12 @@ fn every_call_has_exactly_one_access_rule() {
     let paths = all_paths();
     for path in &paths {
         callers_of(path);
-        let rows = durahub::auth::all_calls().filter(|call| call.path == path);
-        assert_eq!(rows.count(), 1, "src/auth/calls.rs must have one rule for {path}");
+        let rows = durahub_base::auth::all_calls().filter(|call| call.path == path);
+        assert_eq!(rows.count(), 1, "src/base/auth/calls.rs must have one rule for {path}");
     }
     let mut listed = MAY.iter().flat_map(|(_, paths)| *paths);
     assert!(listed.all(|path| paths.iter().any(|known| known == path)));
-    for call in durahub::auth::all_calls() {
+    for call in durahub_base::auth::all_calls() {
         let is_page = call.path.matches('/').count() == 1;
         assert!(is_page || paths.iter().any(|path| path == call.path), "{}", call.path);
     }
@@ -233,7 +233,7 @@ async fn unsupported_calls_are_unimplemented() {
         assert_eq!(call(&channel, path, "a", Some(root)).await, Err(Code::Unimplemented), "{path}");
         // A load balancer without credentials checks its targets with a call that no protocol has.
         let expected =
-            durahub::auth::rpc(path).map_or(Code::Unimplemented, |_| Code::Unauthenticated);
+            durahub_base::auth::rpc(path).map_or(Code::Unimplemented, |_| Code::Unauthenticated);
         assert_eq!(call(&channel, path, "a", None).await, Err(expected), "{path}");
     }
     assert_eq!(call(&channel, "/AWS.ALB/healthcheck", "a", None).await, Err(Code::Unimplemented));

@@ -68,7 +68,7 @@ impl SecuredServer {
         ];
         let (mut tokens, mut entries, mut rules) = (Vec::new(), String::new(), Vec::new());
         for (name, grants) in roles.into_iter().chain(others) {
-            let (token, sha256) = durahub::auth::new_token().unwrap();
+            let (token, sha256) = durahub_base::auth::new_token().unwrap();
             entries +=
                 &format!("[[token]]\nname = '{name}'\nsha256 = '{sha256}'\ngrants = {grants:?}\n");
             tokens.push((name.to_owned(), token));

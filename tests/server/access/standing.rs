@@ -40,11 +40,11 @@ struct TwoTokens {
 
 impl TwoTokens {
     async fn start(args: &[&str]) -> TwoTokens {
-        let log = "--log-level=info,durahub::api::instances::waits=debug,durahub::dispatch::streams=debug";
+        let log = "--log-level=info,durahub_api::instances::waits=debug,durahub_runtime::dispatch::streams=debug";
         let secured = SecuredServer::start(&[&[log], args].concat()).await;
         let connection = Client::over(secured.channel(None)).in_hub("a");
         let [long_token, short_token] = ["expires = 2200-01-01", ""].map(|expiry| {
-            let (token, sha256) = durahub::auth::new_token().unwrap();
+            let (token, sha256) = durahub_base::auth::new_token().unwrap();
             let entry = format!("name = 'app'\nsha256 = '{sha256}'\ngrants = ['contributor@a']");
             append_to_tokens(&secured, &format!("[[token]]\n{entry}\n{expiry}"));
             token

@@ -57,7 +57,7 @@ async fn invalid_tokens_are_refused_with_a_reason() {
 #[tokio::test]
 async fn expired_static_token_is_refused() {
     let secured = SecuredServer::start(&[]).await;
-    let (token, sha256) = durahub::auth::new_token().unwrap();
+    let (token, sha256) = durahub_base::auth::new_token().unwrap();
     let entry = |expires: &str| {
         format!("[[token]]\nname='t'\nsha256='{sha256}'\ngrants=['admin@*']\nexpires={expires}\n")
     };

@@ -71,7 +71,7 @@ async fn a_wait_that_ends_early_says_where_to_wait_again() {
 #[tokio::test]
 async fn a_wait_that_began_before_the_start_gets_the_result() {
     let server =
-        TestServer::start_with_args(&["--log-level=info,durahub::api::instances::waits=debug"])
+        TestServer::start_with_args(&["--log-level=info,durahub_api::instances::waits=debug"])
             .await;
     let (client, _worker) = (server.client(), greeter(&server));
     let mut rpc = client.rpc();

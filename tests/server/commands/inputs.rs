@@ -1,4 +1,4 @@
-//! Input as people type or save it. The tests in `src/input/` have the tables of all forms; these tests check that the
+//! Input as people type or save it. The tests in `src/base/input/` have the tables of all forms; these tests check that the
 //! flags, variables, files and requests use those readers.
 
 use std::process::Stdio;
@@ -131,7 +131,7 @@ async fn files_from_windows_give_the_same_result_as_clean_ones() {
         std::fs::write(directory.path().join(name), content).unwrap();
         directory.path().join(name).to_str().unwrap().to_owned()
     };
-    let (token, sha256) = durahub::auth::new_token().unwrap();
+    let (token, sha256) = durahub_base::auth::new_token().unwrap();
     let entry = format!(
         "[[token]]\r\nname = 'a'\r\nsha256 = '{sha256}'\r\ngrants = ['Admin@*']\r\nexpires = 2130-01-31T00:00:00+01:00"
     );

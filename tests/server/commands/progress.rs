@@ -43,7 +43,7 @@ impl Follower<'_> {
 }
 
 async fn start_server() -> TestServer {
-    TestServer::start_with_args(&["--log-level=info,durahub::api::instances::waits=debug"]).await
+    TestServer::start_with_args(&["--log-level=info,durahub_api::instances::waits=debug"]).await
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ fn first_start() -> Request {
 /// Returns a server, a waiting start of `a`, and a waiting repetition of this start.
 async fn waiting_starts() -> (TestServer, Vec<Sent>) {
     let server =
-        TestServer::start_with_args(&["--log-level=info,durahub::api::instances::waits=debug"])
+        TestServer::start_with_args(&["--log-level=info,durahub_api::instances::waits=debug"])
             .await;
     let mut sent = Vec::new();
     for _ in 0..2 {

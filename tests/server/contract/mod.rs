@@ -138,7 +138,7 @@ fn contract_and_tests_are_found() {
         "{}",
         by("R1.9")
     );
-    assert!(by("R3.53").contains("src/dispatch/tests/workers.rs::"), "{}", by("R3.53"));
+    assert!(by("R3.53").contains("src/runtime/dispatch/tests/workers.rs::"), "{}", by("R3.53"));
     assert!(
         by("R4.22").contains("script a_turn_without_actions_waits_for_events"),
         "{}",

@@ -107,7 +107,7 @@ async fn batch_is_sent_again_when_its_lease_ends() {
 }
 
 /// R3.73: after ten failures of the whole batch, the server fails its operations, and the caller gets the reason. The
-/// tests in `src/dispatch/tests/` check that the delay between the attempts grows.
+/// tests in `src/runtime/dispatch/tests/` check that the delay between the attempts grows.
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn caller_gets_the_failure_of_a_batch_that_always_fails() {

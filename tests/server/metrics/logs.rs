@@ -75,10 +75,11 @@ async fn logs_name_hub_partition_and_instance_but_no_payload() {
     // A task hub has a name, which is for logs, and a number, which is only for database keys.
     let numbered = |line: &&serde_json::Value| {
         let target = line["target"].as_str().unwrap_or_default();
-        let is_ours = ["durahub::dispatch", "durahub::api"].map(|own| target.starts_with(own));
+        let is_ours =
+            ["durahub_runtime::dispatch", "durahub_api"].map(|own| target.starts_with(own));
         is_ours.contains(&true) && line["hub"].is_number()
     };
-    assert!(lines.iter().any(|line| line["target"] == "durahub::api::workers::requests"));
+    assert!(lines.iter().any(|line| line["target"] == "durahub_api::workers::requests"));
     assert_eq!(lines.iter().find(numbered), None);
     let led = lines.iter().filter(|line| line["message"] == "leading");
     assert!(led.filter(|line| !line["partition"].is_null()).count() >= 8, "{log}");

@@ -7,7 +7,7 @@ mod traces;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use durahub::telemetry::metrics::{METRICS, MetricKind};
+use durahub_base::telemetry::metrics::{METRICS, MetricKind};
 use durahub_proto::wire;
 use harness::actions::{complete, create_timer, fail, failure, schedule_task};
 use harness::rest::Request;

@@ -424,16 +424,16 @@ async fn last_spans_are_sent_when_the_node_stops() {
     let ca = Ca::new("collectors");
     let ca_file = ca.write(&directory.path().join("ca.pem"));
     let pair = ca.issue(directory.path(), "collector", &["localhost"], "collector");
-    let files = durahub::tls::ServerFiles { cert: pair.cert, key: pair.key, client_ca: None };
-    let tls = durahub::tls::ServerTls::load(files, durahub::tls::HTTP2).unwrap();
+    let files = durahub_base::tls::ServerFiles { cert: pair.cert, key: pair.key, client_ca: None };
+    let tls = durahub_base::tls::ServerTls::load(files, durahub_base::tls::HTTP2).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let never = durahub::tls::PlaintextPolicy::Never;
-    let incoming = durahub::tls::accept(
+    let never = durahub_base::tls::PlaintextPolicy::Never;
+    let incoming = durahub_base::tls::accept(
         listener,
         Some((Arc::new(tls), never)),
         Default::default(),
-        durahub::tls::HTTP2,
+        durahub_base::tls::HTTP2,
     );
     let collector = Collector::over(address, incoming);
     let mut server = TestServer::start_with_args(&[

@@ -28,7 +28,7 @@ async fn check_unknown(client: &Client) {
 #[tokio::test]
 async fn hubs_can_be_created_and_deleted() {
     let server =
-        TestServer::start_with_args(&["--log-level=info,durahub::api::instances::waits=debug"])
+        TestServer::start_with_args(&["--log-level=info,durahub_api::instances::waits=debug"])
             .await;
     let client = server.client_in("orders");
     check_unknown(&client).await;

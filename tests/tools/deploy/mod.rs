@@ -19,7 +19,7 @@ fn program() -> String {
 /// The labels of each metric of the program.
 fn metrics() -> BTreeMap<String, Vec<String>> {
     let texts = |labels: &[&str]| labels.iter().map(|label| (*label).to_owned()).collect();
-    let mut all: BTreeMap<String, Vec<String>> = durahub::telemetry::metrics::METRICS
+    let mut all: BTreeMap<String, Vec<String>> = durahub_base::telemetry::metrics::METRICS
         .iter()
         .map(|metric| (metric.name.to_owned(), texts(metric.labels)))
         .collect();

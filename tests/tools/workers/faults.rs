@@ -144,7 +144,7 @@ impl Cell {
         let mut cluster = Cluster::prepare(ClusterOptions { members, ..Default::default() }).await;
         let issuer = (fault == Fault::ExpiredToken).then(|| Issuer::start(TOKEN_SECONDS));
         cluster
-            .log_also("durahub::dispatch::lease_copies=trace,durahub::dispatch::completion=debug");
+            .log_also("durahub_runtime::dispatch::lease_copies=trace,durahub_runtime::dispatch::completion=debug");
         cluster.add_args(times().server_args);
         cluster.options_mut(1).args.extend(issuer.iter().flat_map(Issuer::server_args));
         match members {

@@ -192,7 +192,12 @@ impl ListFilter {
     ///
     /// For example, `status:failed error:TimeoutError` reads the error of failed orchestrations only, because the conditions that need
     /// no further row come first.
-    pub fn matches(&self, view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
+    pub(crate) fn matches(
+        &self,
+        view: &dyn View,
+        at: &InstanceKey,
+        record: &InstanceRecord,
+    ) -> bool {
         self.includes_times(record)
             && self.includes_id(at)
             && self.includes_origin(record)
@@ -287,18 +292,22 @@ impl ListFilter {
     }
 
     /// Whether `name` and `tags` match the filter.
-    pub fn includes_name_and_tags(&self, name: &str, tags: &BTreeMap<String, String>) -> bool {
+    pub(crate) fn includes_name_and_tags(
+        &self,
+        name: &str,
+        tags: &BTreeMap<String, String>,
+    ) -> bool {
         (self.name.is_empty() || self.name == name)
             && self.tags.iter().all(|(key, value)| tags.get(key) == Some(value))
     }
 
     /// Whether `parent` matches the filter.
-    pub fn includes_parent(&self, parent: Option<&str>) -> bool {
+    pub(crate) fn includes_parent(&self, parent: Option<&str>) -> bool {
         self.parent.is_empty() || parent == Some(self.parent.as_str())
     }
 
     /// Whether `updated`, the time of an orchestration's last update, matches the filter.
-    pub fn includes_update(&self, updated: i64) -> bool {
+    pub(crate) fn includes_update(&self, updated: i64) -> bool {
         self.updated_before.is_none_or(|before| updated < before)
     }
 
@@ -347,7 +356,7 @@ pub fn list(
 
 /// Like [`list`], but the newest orchestrations come first. Orchestrations with equal times are still ordered by id. A
 /// list that is ordered by id stays the same.
-pub fn newest_first(
+pub(crate) fn newest_first(
     view: &dyn View,
     list: &ListFilter,
     after: Option<&ListCursor>,
@@ -358,7 +367,7 @@ pub fn newest_first(
 
 /// Returns the state of the orchestration at `cursor`. Returns `None` if the orchestration has moved or left the list
 /// since the cursor was read.
-pub fn listed_state(
+pub(crate) fn listed_state(
     view: &dyn View,
     list: &ListFilter,
     cursor: &ListCursor,

@@ -101,37 +101,37 @@ pub struct Diagnosis {
 pub struct DiagnosedChild {
     /// Id of the child.
     #[prost(string, tag = "1")]
-    pub instance: String,
+    pub(crate) instance: String,
     /// See [`PlannedChild::number`](crate::command::PlannedChild::number).
     #[prost(uint64, tag = "2")]
-    pub number: u64,
+    pub(crate) number: u64,
     /// The reference that the child holds.
     #[prost(message, required, tag = "3")]
-    pub link: ChildRef,
+    pub(crate) link: ChildRef,
     /// The state of the parent's step.
     #[prost(enumeration = "ChildState", tag = "4")]
-    pub state: i32,
+    pub(crate) state: i32,
     /// Whether a message to it may be on its way. Until it arrives, the child does not exist, or has another reference.
     #[prost(bool, tag = "5")]
-    pub has_message: bool,
+    pub(crate) has_message: bool,
     /// Whether the parent delays its failure until its compensation has finished. The step is still open.
     #[prost(bool, tag = "7")]
-    pub has_delayed_failure: bool,
+    pub(crate) has_delayed_failure: bool,
     /// Whether the parent has begun further steps since it started this child, so that it may have given the child up.
     #[prost(bool, tag = "8")]
-    pub is_earlier: bool,
+    pub(crate) is_earlier: bool,
     /// Whether a later child has the same name and input, but another id.
     #[prost(bool, tag = "9")]
-    pub may_be_retried: bool,
+    pub(crate) may_be_retried: bool,
     /// Whether an earlier repair has asked that it starts over after its compensation.
     #[prost(bool, tag = "10")]
-    pub awaits_start_over: bool,
+    pub(crate) awaits_start_over: bool,
 }
 
 /// The state of the step that has started a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum ChildState {
+pub(crate) enum ChildState {
     /// It has no result.
     Open = 0,
     /// It has failed, and is among the last steps of the parent.

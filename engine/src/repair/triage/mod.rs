@@ -18,7 +18,8 @@ mod stopped;
 mod waiting_parents;
 mod walk;
 
-pub use self::diagnosis::{ChildState, DiagnosedChild, Diagnosis, GetDiagnosis};
+pub(crate) use self::diagnosis::{ChildState, DiagnosedChild};
+pub use self::diagnosis::{Diagnosis, GetDiagnosis};
 pub use self::outcome::{MemberDecision, Problem, Treatment};
 
 use crate::command::{Feature, RepairOptions};

@@ -25,7 +25,7 @@ pub struct MemberDecision {
 
 impl MemberDecision {
     /// Whether a command of this pass does something for the orchestration.
-    pub fn is_change(&self) -> bool {
+    pub(crate) fn is_change(&self) -> bool {
         self.treatment == Treatment::HandlerRunsAgain || self.goes_on_now()
     }
 

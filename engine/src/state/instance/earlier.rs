@@ -5,7 +5,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use super::InstanceRecord;
 
 /// Maximum number of earlier executions that an orchestration keeps.
-pub const EARLIER_EXECUTIONS_MAX: usize = 20;
+pub(crate) const EARLIER_EXECUTIONS_MAX: usize = 20;
 
 /// Maximum number of histories that an orchestration keeps from before a continue-as-new.
 pub const KEPT_GENERATIONS_MAX: u32 = 20;

@@ -44,7 +44,7 @@ impl InstanceRecord {
 
     /// Time of the last turn, suspension or resume, in nanoseconds since the Unix epoch. It does not change after the
     /// end of the orchestration (R2.29).
-    pub fn updated(&self) -> i64 {
+    pub(crate) fn updated(&self) -> i64 {
         self.generation.updated
     }
 
@@ -137,7 +137,7 @@ impl InstanceRecord {
     }
 
     /// The events that the generation keeps for a repair, once its inbox is closed.
-    pub fn kept(&self) -> &KeptEvents {
+    pub(crate) fn kept(&self) -> &KeptEvents {
         &self.generation.kept
     }
 
@@ -146,7 +146,7 @@ impl InstanceRecord {
     }
 
     /// Whether a rewind has begun the current generation.
-    pub fn is_rewound(&self) -> bool {
+    pub(crate) fn is_rewound(&self) -> bool {
         self.repair().is_rewinding()
             || self.history().hidden().len() > self.history().dropped().len()
     }

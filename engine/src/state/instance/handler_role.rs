@@ -70,7 +70,7 @@ impl InstanceRecord {
     }
 
     /// Whether this handler has begun a step with a side effect.
-    pub fn has_begun_step(&self) -> bool {
+    pub(crate) fn has_begun_step(&self) -> bool {
         self.handler_role().is_some_and(|role| role.has_begun_step)
     }
 

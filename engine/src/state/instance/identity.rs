@@ -44,7 +44,7 @@ impl InstanceRecord {
     }
 
     /// Version by which workers can filter. An unset version counts as empty (R3.10).
-    pub fn filter_version(&self) -> &str {
+    pub(crate) fn filter_version(&self) -> &str {
         self.version().map_or("", Text::as_str)
     }
 
@@ -105,7 +105,7 @@ impl InstanceRecord {
     }
 
     /// Whether the orchestration `parent` has started this orchestration as the child `link`.
-    pub fn is_child(&self, parent: &str, link: ChildRef) -> bool {
+    pub(crate) fn is_child(&self, parent: &str, link: ChildRef) -> bool {
         self.parent().is_some_and(|own| own.instance() == parent && own.link == link)
     }
 

@@ -5,7 +5,7 @@ use durahub_proto::{Text, wire};
 use crate::command::StepControl;
 
 /// Maximum number of interventions that a generation remembers.
-pub const INTERVENTIONS_MAX: usize = 100;
+pub(crate) const INTERVENTIONS_MAX: usize = 100;
 
 /// What operators have done, and what they have prepared.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,25 +31,25 @@ pub struct Intervention {
 
 /// The result of an activity's next attempt. When the orchestrator requests this attempt, no worker runs it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct NextAttempt {
+pub(crate) struct NextAttempt {
     /// Name of the activity.
     #[prost(string, tag = "1")]
-    pub name: String,
+    pub(crate) name: String,
     /// Hash of its input.
     #[prost(fixed64, tag = "2")]
-    pub input_hash: u64,
+    pub(crate) input_hash: u64,
     /// The result.
     #[prost(message, optional, tag = "3")]
-    pub result: Option<Text>,
+    pub(crate) result: Option<Text>,
     /// Set if the attempt fails.
     #[prost(message, optional, tag = "4")]
-    pub failure: Option<wire::TaskFailureDetails>,
+    pub(crate) failure: Option<wire::TaskFailureDetails>,
     /// Id of the timer of the retry. Only the turn in which it fires can use the result. Without a timer, only the next turn.
     #[prost(int32, optional, tag = "5")]
-    pub timer_id: Option<i32>,
+    pub(crate) timer_id: Option<i32>,
     /// Id of the failed attempt. New code can give the next attempt another input, but a rewind and Python keep the id.
     #[prost(int32, tag = "6")]
-    pub task_id: i32,
+    pub(crate) task_id: i32,
 }
 
 impl Interventions {

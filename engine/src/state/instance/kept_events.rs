@@ -2,7 +2,7 @@
 
 /// The methods with the same names explain the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct KeptEvents {
+pub(crate) struct KeptEvents {
     pub(super) count: u32,
     pub(super) bytes: u64,
     pub(super) dropped: u32,

@@ -220,7 +220,7 @@ impl InstanceRecord {
 
     /// The cancellation that a user, a deadline or an ancestor has requested. A compensation after a failure or a termination has
     /// a [`CancelRecord`] too, but only to stop the steps.
-    pub fn requested_cancel(&self) -> Option<&CancelRecord> {
+    pub(crate) fn requested_cancel(&self) -> Option<&CancelRecord> {
         self.cancel().filter(|_| self.postponed_end().is_none_or(|end| end.is_cancelled))
     }
 
@@ -244,7 +244,7 @@ impl InstanceRecord {
     }
 
     /// Set if a client has cancelled or terminated the orchestration after a failure had already stopped it.
-    pub fn late_stop(&self) -> Option<LateStop> {
+    pub(crate) fn late_stop(&self) -> Option<LateStop> {
         match self.life {
             Life::Cancelling { late_stop, .. }
             | Life::Stopping { late_stop, .. }

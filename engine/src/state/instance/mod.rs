@@ -36,21 +36,21 @@ mod stored;
 mod successors;
 mod suspension;
 
-pub use earlier::{
-    EARLIER_EXECUTIONS_MAX, EarlierExecution, EarlierExecutions, KEPT_GENERATIONS_MAX,
-};
+pub(crate) use earlier::EARLIER_EXECUTIONS_MAX;
+pub use earlier::{EarlierExecution, EarlierExecutions, KEPT_GENERATIONS_MAX};
 pub use external_events::ExternalEvents;
 pub use handler_role::HandlerRole;
 pub use history_size::HistorySize;
 pub(crate) use identity::{Identity, Origin};
-pub use interventions::{INTERVENTIONS_MAX, Intervention, Interventions, NextAttempt};
-pub use kept_events::KeptEvents;
+pub(crate) use interventions::NextAttempt;
+pub use interventions::{Intervention, Interventions};
+pub(crate) use kept_events::KeptEvents;
 pub use life::Phase;
 pub use pending_steps::PendingSteps;
 pub use repair_state::RepairState;
 pub use retries::Retries;
-pub use round::TerminationCascade;
-pub use stored::StoredInstance;
+pub(crate) use round::TerminationCascade;
+pub(crate) use stored::StoredInstance;
 pub(crate) use successors::{NewGeneration, Successor};
 pub use suspension::Suspension;
 

@@ -27,7 +27,7 @@ impl Retries {
     }
 
     /// Whether all retries wait for the turn of a timer that has fired.
-    pub fn await_turn(&self) -> bool {
+    pub(crate) fn await_turn(&self) -> bool {
         self.unanswered_timer.is_some()
     }
 

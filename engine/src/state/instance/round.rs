@@ -28,13 +28,13 @@ pub(super) struct Round {
 
 /// A termination that also applies to the children. They receive it when their parent has ended.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TerminationCascade {
+pub(crate) struct TerminationCascade {
     /// Output of the terminated orchestrations.
     #[prost(message, optional, tag = "1")]
-    pub output: Option<Text>,
+    pub(crate) output: Option<Text>,
     /// Set if the orchestrations are cancelled instead.
     #[prost(message, optional, tag = "2")]
-    pub cancel: Option<CancelRequest>,
+    pub(crate) cancel: Option<CancelRequest>,
 }
 
 impl InstanceRecord {

@@ -28,7 +28,7 @@ use crate::state::{
 
 /// An [`InstanceRecord`] in a row, or in the answer to a query. The groups of the record explain the fields.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct StoredInstance {
+pub(crate) struct StoredInstance {
     #[prost(uint32, tag = "1")]
     pub(crate) format: u32,
     #[prost(string, tag = "2")]

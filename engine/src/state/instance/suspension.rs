@@ -12,33 +12,33 @@ use crate::state::Position;
 pub struct Suspension {
     /// `Position::sequence` of the suspension in the inbox.
     #[prost(uint64, tag = "1")]
-    pub sequence: u64,
+    pub(crate) sequence: u64,
     /// `Position::sub` of the suspension in the inbox. The next position is reserved for `executionResumed`.
     #[prost(uint32, tag = "2")]
-    pub sub: u32,
+    pub(crate) sub: u32,
     /// Whether the history or the inbox already contains `executionSuspended`.
     #[prost(bool, tag = "3")]
-    pub recorded: bool,
+    pub(crate) recorded: bool,
     /// The encoded `executionSuspended` event.
     #[prost(bytes = "bytes", tag = "4")]
-    pub event: Bytes,
+    pub(crate) event: Bytes,
 }
 
 impl Suspension {
     /// Inbox position of `executionSuspended`.
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         Position { sequence: self.sequence, sub: self.sub }
     }
 
     /// Inbox position of `executionResumed`.
-    pub fn resume_position(&self) -> Position {
+    pub(crate) fn resume_position(&self) -> Position {
         Position { sequence: self.sequence, sub: self.sub + 1 }
     }
 }
 
 impl InstanceRecord {
     /// Set while later events wait for a resume.
-    pub fn suspension(&self) -> Option<&Suspension> {
+    pub(crate) fn suspension(&self) -> Option<&Suspension> {
         match self.life.standing()? {
             Standing::Suspended(suspension) => Some(suspension),
             Standing::Pending | Standing::Running => None,
@@ -46,7 +46,7 @@ impl InstanceRecord {
     }
 
     /// Whether later events wait for a resume.
-    pub fn is_suspended(&self) -> bool {
+    pub(crate) fn is_suspended(&self) -> bool {
         self.suspension().is_some()
     }
 

@@ -7,23 +7,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_engine::read;
+use durahub_engine::read::EXCERPT_LENGTH;
+use durahub_engine::state::{NamePattern, WorkLimit};
 use durahub_proto::peer::{ErrorGroup, NameFigures, NamesOf, RunSample};
+use durahub_runtime::dispatch::reporting::names::figures::{self, first_minute};
+use durahub_runtime::dispatch::reporting::time_series::SAMPLES;
+use durahub_runtime::partition::state_machine::EngineView;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::api::model::{
+use crate::model::{
     HeldInstances, HubView, InstanceStatus, ItemKind, MINUTE, Percentiles, Time, excerpt,
 };
-use crate::dispatch::reporting::names::figures::{self, first_minute};
-use crate::dispatch::reporting::time_series::SAMPLES;
-use crate::engine::read;
-use crate::engine::read::EXCERPT_LENGTH;
-use crate::engine::state::{NamePattern, WorkLimit};
-use crate::partition::state_machine::EngineView;
 
-pub(crate) use crate::dispatch::reporting::names::OTHER_NAMES;
+pub use durahub_runtime::dispatch::reporting::names::OTHER_NAMES;
 use trouble::{Failing, Slowdown};
 
 /// All pages share the names that need attention for this time, plus the time that the read has taken.
@@ -32,106 +32,106 @@ const LIFETIME: Duration = Duration::from_secs(1);
 /// The names of a task hub. The nodes keep the figures of one hour in memory.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HubHealth {
+pub struct HubHealth {
     /// The names that need attention come first, then those with the most failures, then the others by kind and name.
-    pub(crate) names: Vec<NameHealth>,
+    pub names: Vec<NameHealth>,
     /// Beginning of the hour.
-    pub(crate) since: Time,
+    pub since: Time,
     /// The last start of a node. Its earlier figures are missing.
-    pub(crate) complete_since: Time,
+    pub complete_since: Time,
     /// Nodes that have not answered, or that have an older version. Their figures are missing.
-    pub(crate) missing_nodes: Vec<u64>,
+    pub missing_nodes: Vec<u64>,
 }
 
 /// The figures of one name. `runs` counts the attempts of an activity, the ended generations of an orchestration, or the operations
 /// of an entity.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct NameHealth {
-    pub(crate) kind: ItemKind,
+pub struct NameHealth {
+    pub kind: ItemKind,
     /// `(other)` stands for the names beyond the limit of a node.
-    pub(crate) name: String,
-    pub(crate) runs: u64,
+    pub name: String,
+    pub runs: u64,
     /// A cancellation and a termination are no failures.
-    pub(crate) failed: u64,
+    pub failed: u64,
     /// The durations of the successful attempts or generations. For an entity, those of its batches.
-    pub(crate) duration: Option<Percentiles>,
+    pub duration: Option<Percentiles>,
     /// Work items that workers have now. For an orchestrator, its running instances.
-    pub(crate) running: u64,
+    pub running: u64,
     /// Work items that wait for a worker or a limit. For an orchestrator, its pending and suspended instances.
-    pub(crate) waiting: u64,
-    pub(crate) is_paused: bool,
-    pub(crate) failing: Option<Failing>,
-    pub(crate) slowdown: Option<Slowdown>,
-    pub(crate) last_error: Option<RunError>,
+    pub waiting: u64,
+    pub is_paused: bool,
+    pub failing: Option<Failing>,
+    pub slowdown: Option<Slowdown>,
+    pub last_error: Option<RunError>,
     /// The held instances by the type of their error, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) held: Vec<HeldInstances>,
+    pub held: Vec<HeldInstances>,
     /// Only in the answer for one name: the last ten causes, the most frequent first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) causes: Vec<ErrorCause>,
+    pub causes: Vec<ErrorCause>,
     /// One point for each minute.
     #[serde(skip)]
-    pub(crate) points: Vec<RunPoint>,
+    pub points: Vec<RunPoint>,
 }
 
 /// The beginning of the innermost error of a failure. The role viewer sees no message.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RunError {
-    pub(crate) error_type: String,
-    pub(crate) error_message: Option<String>,
-    pub(crate) at: Time,
-    pub(crate) instance_id: String,
+pub struct RunError {
+    pub error_type: String,
+    pub error_message: Option<String>,
+    pub at: Time,
+    pub instance_id: String,
 }
 
 /// Errors of one type whose messages differ only in numbers and ids.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ErrorCause {
+pub struct ErrorCause {
     /// Number of the errors since `firstAt`, which can be more than an hour ago.
-    pub(crate) count: u64,
-    pub(crate) first_at: Time,
-    pub(crate) last: RunError,
+    pub count: u64,
+    pub first_at: Time,
+    pub last: RunError,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct RunPoint {
-    pub(crate) start: Time,
-    pub(crate) runs: u64,
-    pub(crate) failed: u64,
-    pub(crate) duration: Option<Percentiles>,
+pub struct RunPoint {
+    pub start: Time,
+    pub runs: u64,
+    pub failed: u64,
+    pub duration: Option<Percentiles>,
 }
 
 impl NameHealth {
     /// What a run of this kind is called.
-    pub(crate) fn noun(&self) -> &'static str {
+    pub fn noun(&self) -> &'static str {
         ["instances", "attempts", "operations"][self.kind as usize]
     }
 
     /// Says what needs attention, such as `fails in 100 % of its attempts`, and since when.
-    pub(crate) fn trouble(&self) -> Option<(String, Time)> {
+    pub fn trouble(&self) -> Option<(String, Time)> {
         let failing = self.failing.map(|it| (it.text(self.noun()), it.since));
         failing.or_else(|| self.slowdown.map(|it| (it.text(), it.since)))
     }
 
-    pub(crate) fn failed_share(&self) -> String {
+    pub fn failed_share(&self) -> String {
         percent(self.failed, self.runs)
     }
 
     /// Whether this is the whole name of one kind of work. A long name may have been cut.
-    pub(crate) fn is_exact(&self) -> bool {
+    pub fn is_exact(&self) -> bool {
         let is_short = self.name.chars().count() < EXCERPT_LENGTH;
         is_short && !["", OTHER_NAMES].contains(&self.name.as_str())
     }
 
     /// In a rule, `*` would stand for any text.
-    pub(crate) fn can_have_own_rule(&self) -> bool {
+    pub fn can_have_own_rule(&self) -> bool {
         self.is_exact() && !self.name.contains('*')
     }
 
     /// Whether a limit or a handler for `pattern` applies to this name.
-    pub(crate) fn matches(&self, pattern: &str) -> bool {
+    pub fn matches(&self, pattern: &str) -> bool {
         NamePattern(pattern).matches(&self.name.to_lowercase())
     }
 
@@ -144,7 +144,7 @@ impl NameHealth {
 
 impl HubView {
     /// Returns all names, or only one name with the causes of its errors. The case of a name does not matter.
-    pub(crate) async fn health(&self, name: Option<&str>) -> Result<HubHealth, Status> {
+    pub async fn health(&self, name: Option<&str>) -> Result<HubHealth, Status> {
         let name = name.map(|it| excerpt(it).to_lowercase());
         let mut active = self.active_orchestrations().await?;
         active.retain(|it| name.as_ref().is_none_or(|name| it.name.to_lowercase() == *name));
@@ -189,7 +189,7 @@ impl HubView {
 
     async fn active_orchestrations(&self) -> Result<Vec<NameFigures>, Status> {
         let counts = self.counts().await?;
-        let figures = |name: &str, counts: &crate::api::model::StatusCounts| NameFigures {
+        let figures = |name: &str, counts: &crate::model::StatusCounts| NameFigures {
             kind: ItemKind::Orchestrator as u32,
             name: excerpt(name).to_owned(),
             running: counts.of(InstanceStatus::Running),

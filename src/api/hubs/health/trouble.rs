@@ -4,15 +4,15 @@
 //! three runs, one retry would look like an outage. So both rules look for the recent period in which bad runs lead the good
 //! ones by the most, and need a certain lead.
 
+use durahub_base::clock::duration;
 use durahub_proto::peer::{NameFigures, RunSample};
+use durahub_runtime::dispatch::reporting::names::figures::SHORT_PERIOD;
+use durahub_runtime::dispatch::reporting::time_series::{bucket_of, percentile};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::{percent, sum_of};
-use crate::api::model::{MINUTE, SECOND, Time};
-use crate::clock::duration;
-use crate::dispatch::reporting::names::figures::SHORT_PERIOD;
-use crate::dispatch::reporting::time_series::{bucket_of, percentile};
+use crate::model::{MINUTE, SECOND, Time};
 
 /// If a fifth of all attempts fail at random, the failures have this lead in one of a million moments.
 const FAILURE_LEAD: i64 = 10;
@@ -31,7 +31,7 @@ const SLOW_DELAY: i64 = SECOND / 2;
 
 /// Most of the recent attempts, instances or operations of a name fail.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq)]
-pub(crate) struct Failing {
+pub struct Failing {
     pub(crate) since: Time,
     /// The attempts, instances or operations since this time, and how many of them have failed.
     pub(crate) runs: u64,
@@ -41,7 +41,7 @@ pub(crate) struct Failing {
 /// An activity takes several times as long as earlier in the last hour.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema, PartialEq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Slowdown {
+pub struct Slowdown {
     pub(crate) since: Time,
     /// The median duration since this time, and before it.
     pub(crate) p50_nanos: i64,
@@ -139,8 +139,8 @@ fn split_at_bad_period(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dispatch::reporting::names::figures;
-    use crate::engine::{EndedRuns, InstanceKey, RunKind};
+    use durahub_engine::{EndedRuns, InstanceKey, RunKind};
+    use durahub_runtime::dispatch::reporting::names::figures;
 
     #[derive(Default)]
     struct Activity {

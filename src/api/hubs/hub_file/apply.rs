@@ -1,41 +1,37 @@
 //! Compares a task hub with its file, applies the file, and exports it.
 
+use durahub_base::input::cron;
+use durahub_engine::command::SetLimit;
+use durahub_engine::state::{HubRecord, LIMITS_MAX};
 use durahub_proto::{ErrorReason, own, wire};
+use durahub_runtime::partition::run_blocking;
+use durahub_runtime::policy::handlers::{self, HANDLERS_MAX};
+use durahub_runtime::policy::idle_entities::{IdleRules, RULES_MAX};
 use tonic::Status;
 
 use super::entries::{self, Entries, EntryName, Section};
 use super::plan::{Plan, Report};
 use super::{deletions, omissions, read};
-use crate::api::hubs::requests::check_hub_name;
-use crate::api::model::TaskHub;
-use crate::api::pages::PAGE_MAX;
-use crate::api::status::unless_missing;
-use crate::api::{Api, stopping_status};
-use crate::engine::command::SetLimit;
-use crate::engine::state::{HubRecord, LIMITS_MAX};
-use crate::input::cron;
-use crate::partition::run_blocking;
-use crate::policy::handlers::{self, HANDLERS_MAX};
-use crate::policy::idle_entities::{IdleRules, RULES_MAX};
+use crate::hubs::requests::check_hub_name;
+use crate::model::TaskHub;
+use crate::pages::PAGE_MAX;
+use crate::status::unless_missing;
+use crate::{Api, stopping_status};
 
 /// The state in which an apply creates a schedule. An existing schedule keeps its state.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum NewSchedules {
+pub enum NewSchedules {
     Active,
     Paused,
 }
 
 impl Api {
-    pub(crate) async fn diff_file(
-        &self,
-        name: &str,
-        file: &own::TaskHubFile,
-    ) -> Result<Report, Status> {
+    pub async fn diff_file(&self, name: &str, file: &own::TaskHubFile) -> Result<Report, Status> {
         Ok(self.plan(name, file).await?.report)
     }
 
     /// Each step leaves a valid task hub, so an interrupted call can be repeated.
-    pub(crate) async fn apply_file(
+    pub async fn apply_file(
         &self,
         name: &str,
         file: &own::TaskHubFile,
@@ -71,7 +67,7 @@ impl Api {
         Ok(plan.report)
     }
 
-    pub(crate) async fn export_file(&self, name: &str) -> Result<String, Status> {
+    pub async fn export_file(&self, name: &str) -> Result<String, Status> {
         let hub = self.existing_hub(name).await?;
         let (entries, _) = self.stored_entries(name, &hub, |_| true).await?;
         Ok(entries::to_toml(name, &entries))

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use durahub_base::input::duration;
+use durahub_engine::state::NamePattern;
+use durahub_runtime::policy::hub_settings::kept_generations;
+use durahub_runtime::policy::idle_entities::{IdleRules, PREFIX};
+use durahub_runtime::policy::retention::{Retention, parse_retention};
+
 use super::options::RETENTION_PREFIX;
-use crate::engine::state::NamePattern;
-use crate::input::duration;
-use crate::policy::hub_settings::kept_generations;
-use crate::policy::idle_entities::{IdleRules, PREFIX};
-use crate::policy::retention::{Retention, parse_retention};
 
 type Settings = BTreeMap<String, String>;
 

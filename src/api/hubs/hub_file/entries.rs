@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use durahub_proto::own::{self, WorkKind};
+use durahub_runtime::policy::hub_settings::{self, FROZEN};
+use durahub_runtime::policy::{handlers, idle_entities};
 use toml::Value;
 
 use super::options::{self, PER_TAG, TASK_HUB};
 use super::values::key_text;
-use crate::api::model::HubSetting;
-use crate::policy::hub_settings::{self, FROZEN};
-use crate::policy::{handlers, idle_entities};
+use crate::model::HubSetting;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Section {

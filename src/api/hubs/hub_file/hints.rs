@@ -1,12 +1,12 @@
 //! What the author of a file has probably meant.
 
+use durahub_base::input::choice::most_similar;
+use durahub_engine::read::excerpt;
 use durahub_proto::own::WorkKind;
 
 use super::entries::{EntryName, Section};
 use super::options::{self, OPTIONS, PER_TAG, TASK_HUB};
 use super::values::{is_same_key, key_text};
-use crate::engine::read::excerpt;
-use crate::input::choice::most_similar;
 
 /// Words that people try, although they do not resemble the right one.
 const OTHER_WORDS: [(Section, &str, &str); 10] = [

@@ -18,9 +18,9 @@ mod schema;
 mod size;
 mod values;
 
-pub(crate) use super::requests::check_hub_name;
-pub(crate) use apply::NewSchedules;
-pub(crate) use plan::Report;
-pub(crate) use read::task_hub_in;
-pub(crate) use rules::{RULE_FLAGS, RuleChange, RuleList};
-pub(crate) use schema::json_schema;
+pub use super::requests::check_hub_name;
+pub use apply::NewSchedules;
+pub use plan::Report;
+pub use read::task_hub_in;
+pub use rules::{RULE_FLAGS, RuleChange, RuleList};
+pub use schema::json_schema;

@@ -1,11 +1,11 @@
 //! The options for which a file that omits them gets no fixed default: `overlap` and `undoes`.
 
 use durahub_proto::own::Overlap;
+use durahub_runtime::policy::handlers;
 
 use super::entries::{Entries, Entry, EntryName};
 use super::options::{self, UNDOES};
 use super::schedule_options::OVERLAP;
-use crate::policy::handlers;
 
 /// Completes the entries of a `file` with the choices that the task hub has `stored`.
 pub(super) fn complete(file: &mut Entries, stored: &Entries) -> Result<(), String> {

@@ -2,19 +2,19 @@
 
 use std::sync::LazyLock;
 
+use durahub_base::input::choice;
+use durahub_engine::state::EndRules;
 use durahub_proto::own::{self, WorkKind};
+use durahub_runtime::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, Values};
+use durahub_runtime::policy::limit_options::{
+    COUNT, LIMIT_OPTIONS, LimitOption, OFF, RATE, SWITCH, TEXTS, list,
+};
+use durahub_runtime::policy::{handlers, idle_entities};
 use toml::Value;
 
 use super::entries::{Entry, EntryName, Section};
 use super::schedule_options::{SCHEDULE_OPTIONS, ScheduleOption};
 use super::values::{Shape, is_same_key, text_of, texts_of};
-use crate::engine::state::EndRules;
-use crate::input::choice;
-use crate::policy::hub_settings::{self, FROZEN, HUB_SETTINGS, Values};
-use crate::policy::limit_options::{
-    COUNT, LIMIT_OPTIONS, LimitOption, OFF, RATE, SWITCH, TEXTS, list,
-};
-use crate::policy::{handlers, idle_entities};
 
 pub(super) const TASK_HUB: &str = "task_hub";
 pub(super) const UNDOES: &str = "undoes";

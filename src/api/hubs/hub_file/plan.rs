@@ -4,33 +4,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use durahub_proto::own;
+use durahub_runtime::policy::handlers;
+use durahub_runtime::policy::hub_settings::DEFAULT;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::entries::{Entries, Entry, EntryName};
 use super::options;
 use super::values::Shape;
-use crate::policy::handlers;
-use crate::policy::hub_settings::DEFAULT;
 
 /// What an apply changes.
 #[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = FileChanges)]
-pub(crate) struct Report {
-    pub(crate) task_hub: String,
+pub struct Report {
+    pub task_hub: String,
     /// Whether the apply creates the task hub.
-    pub(crate) is_new: bool,
-    pub(crate) changes: Vec<OptionChange>,
+    pub is_new: bool,
+    pub changes: Vec<OptionChange>,
     /// The entries that stay, although the file lacks them.
-    pub(crate) not_in_file: Vec<String>,
+    pub not_in_file: Vec<String>,
     /// One sentence for each change that can delete data.
-    pub(crate) deletions: Vec<String>,
-    pub(crate) warnings: Vec<String>,
+    pub deletions: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Report {
-    pub(crate) fn has_changes(&self) -> bool {
+    pub fn has_changes(&self) -> bool {
         self.is_new || !self.changes.is_empty()
     }
 }
@@ -38,7 +38,7 @@ impl Report {
 /// The change of one option.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct OptionChange {
+pub struct OptionChange {
     /// The header of the table. Empty for an option before all tables.
     entry: String,
     per_tag: Option<String>,

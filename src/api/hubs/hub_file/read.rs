@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use durahub_base::input::{choice, cron, time};
+use durahub_engine::read::excerpt;
+use durahub_runtime::policy::limit_options::{NEVER, OFF};
 use serde::Deserialize as _;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 use toml::{Spanned, Value};
@@ -10,11 +13,8 @@ use super::entries::{Entries, Entry, EntryName, Section};
 use super::options::{self, FileOption, PER_TAG, TASK_HUB};
 use super::values::{Shape, exact_text_of, is_same_key, texts_of};
 use super::{hints, size};
-use crate::api::Api;
-use crate::api::hubs::requests::check_hub_name;
-use crate::engine::read::excerpt;
-use crate::input::{choice, cron, time};
-use crate::policy::limit_options::{NEVER, OFF};
+use crate::Api;
+use crate::hubs::requests::check_hub_name;
 
 /// An error must fit into the headers of a response.
 const SHOWN_REMARKS: usize = 12;
@@ -24,7 +24,7 @@ type Item<'a> = Spanned<DeValue<'a>>;
 type Fields<'a> = BTreeMap<&'static str, &'a Item<'a>>;
 
 /// Returns the task hub that a file names. This needs no server, and checks only the syntax.
-pub(crate) fn task_hub_in(text: &str) -> Result<Option<String>, String> {
+pub fn task_hub_in(text: &str) -> Result<Option<String>, String> {
     let text = with_plain_line_ends(text);
     let root = parse(&text)?;
     let Some((_, value)) = root.iter().find(|(key, _)| is_same_key(key.get_ref(), TASK_HUB)) else {

@@ -7,7 +7,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use durahub_base::input::choice;
+use durahub_engine::read::excerpt;
+use durahub_engine::state::NamePattern;
 use durahub_proto::own::{self, WorkKind};
+use durahub_runtime::policy::handlers;
+use durahub_runtime::policy::hub_settings::DEFAULT;
+use durahub_runtime::policy::limit_options::{NEVER, OFF, list_text};
 use serde::{Deserialize, Serialize};
 use toml::Value;
 use tonic::Status;
@@ -19,27 +25,21 @@ use super::hints;
 use super::options::{self, FileOption, HANDLERS, OPTIONS, UNDOES};
 use super::plan::{Plan, Report};
 use super::values::{Shape, is_same_key, texts_of};
-use crate::api::Api;
-use crate::api::model::LimitTarget;
-use crate::engine::read::excerpt;
-use crate::engine::state::NamePattern;
-use crate::input::choice;
-use crate::policy::handlers;
-use crate::policy::hub_settings::DEFAULT;
-use crate::policy::limit_options::{NEVER, OFF, list_text};
+use crate::Api;
+use crate::model::LimitTarget;
 
 /// An option as a flag of the command line.
-pub(crate) struct RuleFlag {
-    pub(crate) name: String,
-    pub(crate) help: &'static str,
-    pub(crate) value_name: &'static str,
+pub struct RuleFlag {
+    pub name: String,
+    pub help: &'static str,
+    pub value_name: &'static str,
     /// Whether the flag alone means true.
-    pub(crate) is_switch: bool,
+    pub is_switch: bool,
     /// `None` if all kinds of work have the option.
-    pub(crate) kind: Option<WorkKind>,
+    pub kind: Option<WorkKind>,
 }
 
-pub(crate) static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
+pub static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
     let mut flags: Vec<RuleFlag> = Vec::new();
     for option in OPTIONS.iter() {
         let Section::Rules(kind) = option.section else { continue };
@@ -67,36 +67,36 @@ pub(crate) static RULE_FLAGS: LazyLock<Vec<RuleFlag>> = LazyLock::new(|| {
 });
 
 /// A change of single options of one name.
-pub(crate) struct RuleChange {
-    pub(crate) target: LimitTarget,
+pub struct RuleChange {
+    pub target: LimitTarget,
     /// Each option with its value, as in the flags of `durahub hub rule`.
-    pub(crate) options: BTreeMap<String, String>,
+    pub options: BTreeMap<String, String>,
     /// Without this consent, a change that can delete data is refused.
-    pub(crate) allows_deletion: bool,
+    pub allows_deletion: bool,
 }
 
 /// The options of names and patterns.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
-pub(crate) struct RuleList {
-    pub(crate) rules: Vec<RuleOption>,
-    pub(crate) warnings: Vec<String>,
+pub struct RuleList {
+    pub rules: Vec<RuleOption>,
+    pub warnings: Vec<String>,
 }
 
 /// One option of a name or a pattern.
 #[derive(Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RuleOption {
-    pub(crate) kind: String,
-    pub(crate) name: String,
-    pub(crate) per_tag: Option<String>,
-    pub(crate) option: String,
+pub struct RuleOption {
+    pub kind: String,
+    pub name: String,
+    pub per_tag: Option<String>,
+    pub option: String,
     /// As it would follow the flag of `durahub hub rule`.
-    pub(crate) value: String,
+    pub value: String,
 }
 
 impl Api {
     /// With a target, lists the options of the name and of each pattern that matches it, the most specific first.
-    pub(crate) async fn list_rules(
+    pub async fn list_rules(
         &self,
         hub_name: &str,
         target: Option<&LimitTarget>,
@@ -112,7 +112,7 @@ impl Api {
         Ok(RuleList { rules, warnings: pauses(&limits, at.as_ref()) })
     }
 
-    pub(crate) async fn preview_rule(
+    pub async fn preview_rule(
         &self,
         hub_name: &str,
         request: &RuleChange,

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use durahub_base::input::time::TimeReader;
+use durahub_base::input::{choice, duration, payload};
 use durahub_proto::own::{Overlap, ScheduleSpec};
 use toml::Value;
 
 use super::values::{Shape, exact_text_of, one_or_list, text_of, texts_of, to_json};
-use crate::input::time::TimeReader;
-use crate::input::{choice, duration, payload};
 
 pub(super) const OVERLAP: &str = "overlap";
 

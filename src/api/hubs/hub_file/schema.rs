@@ -6,7 +6,7 @@ use super::entries::Section;
 use super::options::{self, HANDLERS, PER_TAG, TASK_HUB};
 use super::values::Shape;
 
-pub(crate) fn json_schema() -> Value {
+pub fn json_schema() -> Value {
     let mut root = table(Section::Top);
     root["$schema"] = json!("http://json-schema.org/draft-07/schema#");
     root["title"] = json!("A task hub of Durahub");

@@ -1,4 +1,4 @@
-//! Turns the values of TOML into the texts that the readers of [`crate::input`] take.
+//! Turns the values of TOML into the texts that the readers of [`durahub_base::input`] take.
 
 use toml::Value;
 

@@ -3,10 +3,9 @@
 //! People type `custom:stage=approved` for the status `{"stage": "approved"}`. If they copy the JSON instead, their shell
 //! makes `{stage:approved}` of it. So such a value also matches the field with this key.
 
+use durahub_base::input::words::words;
+use durahub_engine::read::TextPattern;
 use serde_json::Map;
-
-use crate::engine::read::TextPattern;
-use crate::input::words::words;
 
 /// Returns a pattern with its other spellings. The pattern begins and ends with a star.
 pub(super) fn spellings(pattern: TextPattern) -> Vec<TextPattern> {

@@ -7,16 +7,18 @@ mod custom;
 
 use std::collections::BTreeSet;
 
-use tonic::Status;
-
-use crate::api::model::{InstanceStatus, SECOND, Time};
-use crate::engine::HubId;
-use crate::engine::read::{
+use durahub_base::input::time::{Direction, TimeReader};
+use durahub_base::input::words::{
+    alternatives, clean, key_and_value, pattern_parts, unquote, words,
+};
+use durahub_base::input::{choice, duration};
+use durahub_engine::HubId;
+use durahub_engine::read::{
     END_CAUSES, ListFilter, ListOrder, TextCondition, TextField, TextPattern, TimeRange, excerpt,
 };
-use crate::input::time::{Direction, TimeReader};
-use crate::input::words::{alternatives, clean, key_and_value, pattern_parts, unquote, words};
-use crate::input::{choice, duration};
+use tonic::Status;
+
+use crate::model::{InstanceStatus, SECOND, Time};
 
 /// Maximum size of a filter in bytes. A job stores its filter and sends it with each command.
 const FILTER_BYTES: usize = 16 << 10;
@@ -27,7 +29,7 @@ const ALTERNATIVES_MAX: usize = 250;
 const DAY: i64 = 86_400 * SECOND;
 
 /// Each kind of word, with an example value and its meaning.
-pub(crate) const KEYS: [(&str, &str, &str); 20] = [
+pub const KEYS: [(&str, &str, &str); 20] = [
     ("status", "failed,terminated", "pending, running, suspended, completed, failed or terminated"),
     ("cause", "deadline", "why an instance was terminated: cancelled, deadline or terminated"),
     ("name", "Order*", "name of the orchestrator, in any case"),
@@ -55,12 +57,12 @@ pub(crate) const KEYS: [(&str, &str, &str); 20] = [
 ];
 
 /// Replaces times such as `-1h` and `today` with fixed times, so that the filter keeps its meaning.
-pub(crate) fn with_fixed_times(text: &str, now: i64) -> String {
+pub fn with_fixed_times(text: &str, now: i64) -> String {
     replace_times(text, &TimeReader::utc(now), &TimeReader::utc(now.saturating_sub(DAY)), Some(now))
 }
 
 /// Replaces the times that depend on the user's zone, so that the filter has the same meaning in UTC.
-pub(crate) fn with_utc_times(text: &str, user: &TimeReader) -> String {
+pub fn with_utc_times(text: &str, user: &TimeReader) -> String {
     replace_times(text, user, &TimeReader::utc(user.now), None)
 }
 
@@ -91,7 +93,7 @@ fn is_time_key(key: &str) -> bool {
 ///
 /// The order selects the index that the search reads. For example, `error:TimeoutError ended:today` reads the failed instances by
 /// their end.
-pub(crate) fn parse(text: &str, hub: HubId, now: i64) -> Result<ListFilter, Status> {
+pub fn parse(text: &str, hub: HubId, now: i64) -> Result<ListFilter, Status> {
     let invalid = |problem: String| Status::invalid_argument(format!("q: {problem}"));
     if text.len() > FILTER_BYTES {
         return Err(invalid(format!(

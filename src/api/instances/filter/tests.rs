@@ -1,7 +1,8 @@
 //! Tests of the filter language.
 
+use durahub_base::input::words::{exactly, quote};
+
 use super::*;
-use crate::input::words::{exactly, quote};
 
 fn parsed(text: &str) -> Result<ListFilter, String> {
     parse(text, 0, 10 * DAY).map_err(|status| status.message().to_owned())

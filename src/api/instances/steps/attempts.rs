@@ -3,15 +3,16 @@
 
 use std::borrow::Cow;
 
+use durahub_engine::repair::{find_retries, waiting_retries};
+
 use super::{Execution, Step, StepKind, StepState};
-use crate::engine::repair::{find_retries, waiting_retries};
 
 /// A step with all its attempts.
-pub(crate) struct JoinedStep<'a> {
+pub struct JoinedStep<'a> {
     /// The last attempt, from the beginning of the first one. It is open while a further attempt is planned.
-    pub(crate) whole: Cow<'a, Step>,
+    pub whole: Cow<'a, Step>,
     /// The attempts and their timers, in order.
-    pub(crate) parts: Vec<&'a Step>,
+    pub parts: Vec<&'a Step>,
 }
 
 impl<'a> JoinedStep<'a> {
@@ -32,24 +33,24 @@ impl<'a> JoinedStep<'a> {
         JoinedStep { whole: Cow::Owned(whole), parts }
     }
 
-    pub(crate) fn attempts(&self) -> usize {
+    pub fn attempts(&self) -> usize {
         let calls = self.parts.iter().filter(|it| it.kind == self.whole.kind);
         calls.map(|it| it.attempts.unwrap_or(1) as usize).sum()
     }
 
     /// Whether the code or the server has retried the step.
-    pub(crate) fn is_retried(&self) -> bool {
+    pub fn is_retried(&self) -> bool {
         self.attempts() > 1 || self.parts.len() > 1 || self.whole.server_retries.is_some()
     }
 
-    pub(crate) fn last_failure(&self) -> Option<&'a Step> {
+    pub fn last_failure(&self) -> Option<&'a Step> {
         self.parts.iter().copied().rfind(|it| it.state == StepState::Failed)
     }
 }
 
 impl Execution {
     /// Returns the steps in the order of their first attempts.
-    pub(crate) fn joined_steps(&self) -> Vec<JoinedStep<'_>> {
+    pub fn joined_steps(&self) -> Vec<JoinedStep<'_>> {
         let (steps, outlines) = (self.steps(), &self.summary.outlines);
         let retries = find_retries(outlines);
         let mut parts: Vec<_> = steps.iter().map(|step| vec![step]).collect();

@@ -7,12 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use durahub_base::input::words::exactly;
 use tonic::Status;
 
 use super::{Execution, StepKind};
-use crate::api::instances::list::{ListRow, StateDetail};
-use crate::api::model::{HubView, Instance, Time};
-use crate::input::words::exactly;
+use crate::instances::list::{ListRow, StateDetail};
+use crate::model::{HubView, Instance, Time};
 
 /// Each of these lists supplies examples. So many new instances that still wait cannot hide those that have ended.
 const STATUSES: [&str; 2] = ["completed", "running,suspended,failed,terminated"];
@@ -34,7 +34,7 @@ const NAMES_MAX: usize = 10;
 
 impl HubView {
     /// Returns the names of events that an instance, and other instances of its orchestrator, have received.
-    pub(crate) async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {
+    pub async fn event_names(&self, instance: &Instance) -> Result<Vec<String>, Status> {
         let key = (self.id, instance.name.clone());
         let read = self.event_names_of_examples(&instance.name);
         let of_others = self.shared().event_names.get(key, read).await?;

@@ -11,6 +11,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use durahub_engine::read::{GetHistoryPart, HistoryPart};
+use durahub_engine::{InstanceKey, InstanceRecord};
 use durahub_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -20,14 +22,12 @@ use tonic::Status;
 use utoipa::ToSchema;
 
 use super::waiting_reasons::ActivityState;
-use crate::api::model::{Failure, HubView, Instance, InstanceStatus, Items, StepAction, Time};
-use crate::api::read_partition;
-use crate::engine::read::{GetHistoryPart, HistoryPart};
-use crate::engine::{InstanceKey, InstanceRecord};
+use crate::model::{Failure, HubView, Instance, InstanceStatus, Items, StepAction, Time};
+use crate::read_partition;
 use summary::{HistorySummary, Intervention, contents};
 
-pub(crate) use attempts::JoinedStep;
-pub(crate) use summary::{Step, StepKind, StepState};
+pub use attempts::JoinedStep;
+pub use summary::{Step, StepKind, StepState};
 
 /// A read takes no further history rows after this number of bytes.
 const PART_BYTES: u32 = 128 << 10;
@@ -57,26 +57,26 @@ impl StepCache {
 /// A stored execution of an orchestration.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ExecutionInfo {
+pub struct ExecutionInfo {
     /// Value of the parameter `execution`.
-    pub(crate) execution_id: String,
+    pub execution_id: String,
     /// For an earlier execution, its last status.
-    pub(crate) status: InstanceStatus,
+    pub status: InstanceStatus,
     /// Time of the end, or of the reset that has replaced the execution.
-    pub(crate) ended_at: Option<Time>,
-    pub(crate) is_current: bool,
+    pub ended_at: Option<Time>,
+    pub is_current: bool,
     /// Whether the setting `keep-generations` keeps it. Its status is then `completed`, and its output is the next input.
     #[serde(default)]
     #[schema(required)]
-    pub(crate) continued_as_new: bool,
+    pub continued_as_new: bool,
     /// Whether a next run has replaced it.
     #[serde(skip)]
-    pub(crate) is_run: bool,
+    pub is_run: bool,
 }
 
 impl ExecutionInfo {
     /// The status for people.
-    pub(crate) fn status_word(&self) -> &'static str {
+    pub fn status_word(&self) -> &'static str {
         if self.continued_as_new { "continued as new" } else { self.status.name() }
     }
 }
@@ -103,39 +103,39 @@ fn executions_of(record: &InstanceRecord) -> Vec<ExecutionInfo> {
 
 /// A generation of an orchestration.
 #[derive(Clone)]
-pub(crate) struct Execution {
+pub struct Execution {
     at: InstanceKey,
-    pub(crate) generation: u64,
-    pub(crate) execution_id: String,
+    pub generation: u64,
+    pub execution_id: String,
     /// All stored executions of the orchestration.
-    pub(crate) executions: Vec<ExecutionInfo>,
-    pub(crate) status: InstanceStatus,
-    pub(crate) ended_at: Option<Time>,
+    pub executions: Vec<ExecutionInfo>,
+    pub status: InstanceStatus,
+    pub ended_at: Option<Time>,
     /// Whether a termination waits for the next turn.
-    pub(crate) is_terminating: bool,
+    pub is_terminating: bool,
     /// Number of events in the history.
-    pub(crate) event_count: u32,
-    pub(crate) history_bytes: u64,
+    pub event_count: u32,
+    pub history_bytes: u64,
     /// Whether the steps lack some events of a long inbox.
-    pub(crate) has_long_inbox: bool,
+    pub has_long_inbox: bool,
     /// The first events of the inbox. Steps refer to them with the numbers that follow those of the history.
     inbox: Vec<Bytes>,
     summary: Arc<HistorySummary>,
 }
 
 impl Execution {
-    pub(crate) fn instance_id(&self) -> &str {
+    pub fn instance_id(&self) -> &str {
         &self.at.instance
     }
 
     /// Beginning of this execution. After a continue-as-new or a start-over, this time is later than the creation of
     /// the instance.
-    pub(crate) fn began_at(&self) -> Time {
+    pub fn began_at(&self) -> Time {
         self.summary.began_at
     }
 
     /// Whether this is a kept generation.
-    pub(crate) fn has_continued_as_new(&self) -> bool {
+    pub fn has_continued_as_new(&self) -> bool {
         self.executions.iter().any(|it| it.execution_id == self.execution_id && it.continued_as_new)
     }
 
@@ -143,7 +143,7 @@ impl Execution {
     ///
     /// A rewind and a reset copy a history that began before the failure. A history that began afterwards comes from a
     /// start-over, or from a continue-as-new after a repair. The record does not tell these two apart.
-    pub(crate) fn may_have_started_over(&self) -> bool {
+    pub fn may_have_started_over(&self) -> bool {
         self.executions.iter().take_while(|it| it.execution_id != self.execution_id).any(|it| {
             it.status == InstanceStatus::Failed
                 && !it.is_run
@@ -152,17 +152,12 @@ impl Execution {
     }
 
     /// All steps in the order in which they began.
-    pub(crate) fn steps(&self) -> &[Step] {
+    pub fn steps(&self) -> &[Step] {
         &self.summary.steps
     }
 
     /// Returns up to `limit` of the wanted steps, beginning with the number `from`.
-    pub(crate) fn page(
-        &self,
-        from: usize,
-        limit: usize,
-        is_wanted: fn(&&Step) -> bool,
-    ) -> Items<Step> {
+    pub fn page(&self, from: usize, limit: usize, is_wanted: fn(&&Step) -> bool) -> Items<Step> {
         let mut steps = self.steps().iter().skip(from).filter(is_wanted);
         let items = steps.by_ref().take(limit).cloned().collect();
         Items { items, next: steps.next().map(|step| step.number.to_string()) }
@@ -172,33 +167,33 @@ impl Execution {
 /// A step with its payloads.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct StepDetails {
-    pub(crate) step: Step,
-    pub(crate) input: Option<String>,
-    pub(crate) output: Option<String>,
-    pub(crate) failure: Option<Failure>,
+pub struct StepDetails {
+    pub step: Step,
+    pub input: Option<String>,
+    pub output: Option<String>,
+    pub failure: Option<Failure>,
 }
 
 /// An event of a history.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct HistoryEvent {
+pub struct HistoryEvent {
     /// Position in the history, from 0.
-    pub(crate) index: u32,
+    pub index: u32,
     /// The message `HistoryEvent` of the protocol, in the JSON form of protobuf.
     #[schema(value_type = Object)]
-    pub(crate) event: serde_json::Value,
+    pub event: serde_json::Value,
 }
 
 impl HubView {
-    pub(crate) async fn executions(&self, id: &str) -> Result<Vec<ExecutionInfo>, Status> {
+    pub async fn executions(&self, id: &str) -> Result<Vec<ExecutionInfo>, Status> {
         Ok(executions_of(
             &self.details(id).await?.take_record().ok_or_else(|| self.no_instance(id))?,
         ))
     }
 
     /// Returns an orchestration as it was at the end of an execution.
-    pub(crate) async fn instance_in(&self, run: &Execution) -> Result<Instance, Status> {
+    pub async fn instance_in(&self, run: &Execution) -> Result<Instance, Status> {
         let instance = self.instance(run.instance_id()).await?;
         if run.executions.last().is_some_and(|current| current.execution_id == run.execution_id) {
             return Ok(instance);
@@ -242,16 +237,12 @@ impl HubView {
     }
 
     /// Reads the steps of an orchestration's current execution.
-    pub(crate) async fn execution(&self, id: &str) -> Result<Execution, Status> {
+    pub async fn execution(&self, id: &str) -> Result<Execution, Status> {
         self.execution_by_id(id, "").await
     }
 
     /// Reads the steps of one execution. The empty `execution` means the current one.
-    pub(crate) async fn execution_by_id(
-        &self,
-        id: &str,
-        execution: &str,
-    ) -> Result<Execution, Status> {
+    pub async fn execution_by_id(&self, id: &str, execution: &str) -> Result<Execution, Status> {
         let mut attempts = 1;
         loop {
             match self.read_execution(id, execution).await {
@@ -352,7 +343,7 @@ impl HubView {
     }
 
     /// Reads the steps of an orchestration, including the workers of its open activities.
-    pub(crate) async fn execution_with_leases(
+    pub async fn execution_with_leases(
         &self,
         id: &str,
         execution: &str,
@@ -417,7 +408,7 @@ impl HubView {
     }
 
     /// Reads the payloads of the step with this number.
-    pub(crate) async fn step(&self, run: &Execution, number: usize) -> Result<StepDetails, Status> {
+    pub async fn step(&self, run: &Execution, number: usize) -> Result<StepDetails, Status> {
         let details = self
             .step_details(run, run.steps().get(number..=number).unwrap_or_default())
             .await?
@@ -426,7 +417,7 @@ impl HubView {
     }
 
     /// Reads the payloads of some steps.
-    pub(crate) async fn step_details(
+    pub async fn step_details(
         &self,
         run: &Execution,
         steps: &[Step],
@@ -466,7 +457,7 @@ impl HubView {
 
     /// Returns at most `limit` events of a history, beginning with the event `from`. Returns fewer events if they are
     /// large, and none only at the end of the history.
-    pub(crate) async fn events(
+    pub async fn events(
         &self,
         run: &Execution,
         from: u32,

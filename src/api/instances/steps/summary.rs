@@ -4,19 +4,19 @@ use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 
 use bytes::Bytes;
+use durahub_engine::command::TaskId;
+use durahub_engine::read::{RetriedActivity, UnawaitedActivity};
+use durahub_engine::repair::{self, Pairing, StepChange, StepOutline};
+use durahub_engine::{EarlyEnd, EventExtension};
 use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
+use durahub_runtime::policy::refusals::refused_kind;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::model::{ServerRetries, StepAction, Time, excerpt};
-use crate::engine::command::TaskId;
-use crate::engine::read::{RetriedActivity, UnawaitedActivity};
-use crate::engine::repair::{self, Pairing, StepChange, StepOutline};
-use crate::engine::{EarlyEnd, EventExtension};
-use crate::policy::refusals::refused_kind;
+use crate::model::{ServerRetries, StepAction, Time, excerpt};
 
 /// The event id of a step that is not in the history.
 const NO_EVENT: i32 = -1;
@@ -24,7 +24,7 @@ const NO_EVENT: i32 = -1;
 /// Kind of a step.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq, Hash)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum StepKind {
+pub enum StepKind {
     Activity,
     Child,
     Timer,
@@ -66,9 +66,9 @@ impl From<repair::StepKind> for StepKind {
 
 /// A change that an operator has made to a step.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
-pub(crate) struct Intervention {
-    pub(crate) action: StepAction,
-    pub(crate) at: Time,
+pub struct Intervention {
+    pub action: StepAction,
+    pub at: Time,
 }
 
 /// State of a step. `queued`: the event waits for the next turn. `unneeded`: the orchestration has ended first. Such a
@@ -76,7 +76,7 @@ pub(crate) struct Intervention {
 /// the event from the history.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema, Copy, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum StepState {
+pub enum StepState {
     Open,
     Queued,
     Completed,
@@ -89,57 +89,57 @@ pub(crate) enum StepState {
 /// Something that an orchestration has done or received.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Step {
+pub struct Step {
     /// Position among the steps of the execution, from 0.
-    pub(crate) number: usize,
-    pub(crate) kind: StepKind,
+    pub number: usize,
+    pub kind: StepKind,
     /// Name of the activity, orchestrator, operation or event.
-    pub(crate) name: String,
+    pub name: String,
     /// Id of the child, of the entity, or of the receiver of an event.
-    pub(crate) instance_id: Option<String>,
-    pub(crate) state: StepState,
+    pub instance_id: Option<String>,
+    pub state: StepState,
     /// Number of the orchestrator turn that has begun the step, from 1. 0 for an activity of an earlier execution.
-    pub(crate) turn: u32,
-    pub(crate) scheduled_at: Time,
+    pub turn: u32,
+    pub scheduled_at: Time,
     /// Time at which a worker received the activity, or at which the lock was granted. Null if the time is unknown.
-    pub(crate) started_at: Option<Time>,
-    pub(crate) ended_at: Option<Time>,
+    pub started_at: Option<Time>,
+    pub ended_at: Option<Time>,
     /// Time at which a timer or a delayed signal is due.
-    pub(crate) due_at: Option<Time>,
+    pub due_at: Option<Time>,
     /// The worker that is executing the activity. Known for the 50 oldest open activities.
-    pub(crate) worker: Option<String>,
+    pub worker: Option<String>,
     /// Whether the activity is known to wait for a worker.
-    pub(crate) waits_for_worker: bool,
+    pub waits_for_worker: bool,
     /// Whether a limit of the task hub is the reason for this wait.
-    pub(crate) waits_for_limit: bool,
+    pub waits_for_limit: bool,
     /// Whether the activity was not awaited, and the server has dropped it. It has run only if a worker had it before.
     #[serde(default)]
-    pub(crate) is_dropped: bool,
+    pub is_dropped: bool,
     /// Whether the activity still waits or runs, although its execution has ended. Those of earlier executions come last.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_unawaited: bool,
+    pub is_unawaited: bool,
     /// The key of such an activity.
     #[serde(skip)]
-    pub(crate) unawaited_key: Option<Box<TaskId>>,
-    pub(crate) error_type: Option<String>,
+    pub unawaited_key: Option<Box<TaskId>>,
+    pub error_type: Option<String>,
     /// For an ended activity that the server has retried: the number of its attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) attempts: Option<u32>,
+    pub attempts: Option<u32>,
     /// For a failed step: why it has got no further attempt, although a rule or a repair would have given it one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) retries_ended: Option<String>,
+    pub retries_ended: Option<String>,
     /// For an open activity that the server retries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) server_retries: Option<Box<ServerRetries>>,
+    pub server_retries: Option<Box<ServerRetries>>,
     /// Whether the step has failed because its worker did not know the name.
     #[serde(skip)]
-    pub(crate) is_refused: bool,
+    pub is_refused: bool,
     /// Whether this is a received event after which the orchestrator has begun no step, and with which it has not ended.
     #[serde(skip)]
-    pub(crate) is_unfollowed_event: bool,
-    pub(crate) input_bytes: Option<usize>,
-    pub(crate) output_bytes: Option<usize>,
-    pub(crate) interventions: Vec<Intervention>,
+    pub is_unfollowed_event: bool,
+    pub input_bytes: Option<usize>,
+    pub output_bytes: Option<usize>,
+    pub interventions: Vec<Intervention>,
     #[serde(skip)]
     pub(super) first_event: u32,
     #[serde(skip)]
@@ -150,7 +150,7 @@ pub(crate) struct Step {
 
 impl Step {
     /// The number by which the error messages of the SDKs name an activity or a child, as in "task #5 failed".
-    pub(crate) fn task_id(&self) -> Option<i32> {
+    pub fn task_id(&self) -> Option<i32> {
         let is_task = matches!(self.kind, StepKind::Activity | StepKind::Child);
         (is_task && self.event_id != NO_EVENT).then_some(self.event_id)
     }

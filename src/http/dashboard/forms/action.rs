@@ -1,18 +1,18 @@
 //! The form of an action on an orchestration. The form of a job has the same fields.
 
+use durahub_api::actions::{
+    Action, ActionRequest, CancelOptions, LATE_STOP_NOTE, PurgeOptions, RaiseOptions, ResetOptions,
+    RestartOptions, ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
+};
+use durahub_api::model::{HubView, RepairOptions};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::fields::{choice, json, optional, required};
 use super::{Form, milliseconds, repair};
-use crate::api::actions::{
-    Action, ActionRequest, CancelOptions, LATE_STOP_NOTE, PurgeOptions, RaiseOptions, ResetOptions,
-    RestartOptions, ResumeOptions, RewindOptions, SuspendOptions, TerminateOptions,
-};
-use crate::api::model::{HubView, RepairOptions};
-use crate::http::dashboard::parts::text::{count, name};
-use crate::http::dashboard::parts::warnings;
-use crate::http::parameters::Parameters;
+use crate::dashboard::parts::text::{count, name};
+use crate::dashboard::parts::warnings;
+use crate::parameters::Parameters;
 
 /// A form counts at most this many descendants of an instance.
 const DESCENDANTS_MAX: usize = 1000;

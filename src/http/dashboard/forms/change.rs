@@ -1,16 +1,15 @@
 //! The operations that a form can describe.
 
-use futures::FutureExt as _;
-use tonic::Status;
-
-use crate::api::Call;
-use crate::api::changes::{
+use durahub_api::Call;
+use durahub_api::changes::{
     Actor, CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ChangeSettings,
     ControlStep, CreateHub, DeleteEntity, DeleteHub, Done, InstanceAction, Operation,
     ResendActivities, SignalEntity, StartInstance, WaiveHandler,
 };
-use crate::api::handlers::HandlerChange;
-use crate::api::model::{ClusterChange, JobRequest};
+use durahub_api::handlers::HandlerChange;
+use durahub_api::model::{ClusterChange, JobRequest};
+use futures::FutureExt as _;
+use tonic::Status;
 
 /// Declares the enum `Change`, and lets it pass each call on to its operation.
 macro_rules! changes {

@@ -3,21 +3,21 @@
 //! For example, somebody types `1m` as the retention and presses Enter. Nothing changes yet. The form comes back, says that this
 //! purges 1,650 instances, and has a button that confirms exactly this change.
 
+use durahub_api::Call;
+use durahub_api::actions::ActionRequest;
+use durahub_api::changes::{
+    ChangeLimit, ChangeSchedule, ChangeSettings, InstanceAction, Operation as _, StartInstance,
+};
+use durahub_api::model::{
+    Action, HANDLER_TAG, HubView, LimitChange, LimitTarget, ServerScheduleChange,
+};
+use durahub_base::input::payload;
 use tonic::Status;
 
 use super::change::Change;
-use crate::api::Call;
-use crate::api::actions::ActionRequest;
-use crate::api::changes::{
-    ChangeLimit, ChangeSchedule, ChangeSettings, InstanceAction, Operation as _, StartInstance,
-};
-use crate::api::model::{
-    Action, HANDLER_TAG, HubView, LimitChange, LimitTarget, ServerScheduleChange,
-};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{count, instances, name};
-use crate::http::parameters::Parameters;
-use crate::input::payload;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{count, instances, name};
+use crate::parameters::Parameters;
 
 /// A question that the user must answer with a click, before a change is made.
 pub(super) struct Confirmation {

@@ -1,23 +1,23 @@
 //! Shows a change as a `durahub` command and as a `curl` command, so that users can move a repair into a script.
 
+use durahub_api::Call;
+use durahub_api::actions::{ActionRequest, Argument, FamilyOptions, ResetOptions, arguments_of};
+use durahub_api::changes::{
+    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ChangeSettings,
+    ControlStep, DeleteEntity, InstanceAction, SignalEntity, StartInstance,
+};
+use durahub_api::model::{
+    Action, ClusterChange, JobRequest, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
+};
+use durahub_base::input::shell::Syntax;
 use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use super::change::Change;
 use super::rule_commands;
-use crate::api::Call;
-use crate::api::actions::{ActionRequest, Argument, FamilyOptions, ResetOptions, arguments_of};
-use crate::api::changes::{
-    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ChangeSettings,
-    ControlStep, DeleteEntity, InstanceAction, SignalEntity, StartInstance,
-};
-use crate::api::model::{
-    Action, ClusterChange, JobRequest, JobState, LimitChange, ScheduleChange, ServerScheduleChange,
-};
-use crate::http::dashboard::links::Link;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::code_block;
-use crate::input::shell::Syntax;
+use crate::dashboard::links::Link;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::code_block;
 
 /// A page does not show a longer command, in bytes.
 const COMMAND_BYTES: usize = 8 << 10;

@@ -5,7 +5,7 @@
 
 use maud::{Markup, html};
 
-use crate::http::parameters::Parameters;
+use crate::parameters::Parameters;
 
 fn twin(field: &str) -> String {
     format!("shown-{field}")

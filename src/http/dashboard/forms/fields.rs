@@ -1,25 +1,25 @@
 //! The fields of each form, and the sentence that states its effect.
 
+use durahub_api::Call;
+use durahub_api::changes::{
+    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ControlStep,
+    DeleteEntity, InstanceAction, SignalEntity,
+};
+use durahub_api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
+use durahub_api::model::{
+    Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
+};
+use durahub_base::input::payload;
+use durahub_base::input::time::TimeReader;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::change::Change;
 use super::{Form, action, edits, handler, job, limit, repair, schedule, step};
-use crate::api::Call;
-use crate::api::changes::{
-    CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ControlStep,
-    DeleteEntity, InstanceAction, SignalEntity,
-};
-use crate::api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
-use crate::api::model::{
-    Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
-};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{bytes, capitalize, count, instances, name};
-use crate::http::dashboard::parts::warnings;
-use crate::http::parameters::Parameters;
-use crate::input::payload;
-use crate::input::time::TimeReader;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{bytes, capitalize, count, instances, name};
+use crate::dashboard::parts::warnings;
+use crate::parameters::Parameters;
 
 /// Maximum number of names that a field suggests.
 const SUGGESTIONS_MAX: usize = 100;

@@ -1,15 +1,15 @@
 //! The form for the handlers of one name.
 
+use durahub_api::handlers::HandlerChange;
+use durahub_api::hub_settings::DEFAULT;
+use durahub_api::model::HubView;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::change::Change;
 use super::edits;
 use super::fields::{choice, optional, required};
-use crate::api::handlers::HandlerChange;
-use crate::api::hub_settings::DEFAULT;
-use crate::api::model::HubView;
-use crate::http::parameters::Parameters;
+use crate::parameters::Parameters;
 
 const FIELDS: [&str; 2] = ["on-cancel", "on-failure"];
 const UNDOES: [(&str, &str); 3] = [

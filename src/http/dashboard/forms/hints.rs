@@ -1,20 +1,20 @@
 //! Shows what the current input of a form means, before the user submits it.
 
+use durahub_api::Call;
+use durahub_api::changes::{
+    ChangeLimit, ChangeSchedule, ChangeSettings, Operation as _, SignalEntity, SignalRequest,
+    StartInstance, StartRequest,
+};
+use durahub_api::model::ServerScheduleChange;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::change::Change;
-use crate::api::Call;
-use crate::api::changes::{
-    ChangeLimit, ChangeSchedule, ChangeSettings, Operation as _, SignalEntity, SignalRequest,
-    StartInstance, StartRequest,
-};
-use crate::api::model::ServerScheduleChange;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{
     count, exact_time, in_zone, instances, relative_time, sentence,
 };
-use crate::http::dashboard::parts::warnings;
+use crate::dashboard::parts::warnings;
 
 pub(super) async fn show(page: &Page, change: &Result<Change, Status>) -> Markup {
     let mut texts = Vec::new();

@@ -1,16 +1,16 @@
 //! The form that creates a job. It begins with a dry run, so that the user sees the targets before anything changes.
 
+use durahub_api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
 use maud::html;
 use tonic::Status;
 
 use super::action::{handler_choice, options};
 use super::fields::optional;
 use super::{Form, preview, repair};
-use crate::api::model::{Action, DEFAULT_RATE, HubView, InstanceStatus, JobRequest, Time};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{count, instances, name, number, shorten};
-use crate::http::dashboard::parts::{instance_link, status_badge, symbol, table, warnings};
-use crate::http::parameters::Parameters;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{count, instances, name, number, shorten};
+use crate::dashboard::parts::{instance_link, status_badge, symbol, table, warnings};
+use crate::parameters::Parameters;
 
 pub(super) async fn form(
     page: &Page,

@@ -1,5 +1,8 @@
 //! The forms for the limits of a task hub.
 
+use durahub_api::changes::ChangeLimit;
+use durahub_api::limit_options::{LIMIT_OPTIONS, OFF};
+use durahub_api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
 use durahub_proto::own;
 use maud::{Markup, html};
 use tonic::Status;
@@ -7,13 +10,10 @@ use tonic::Status;
 use super::change::Change;
 use super::edits;
 use super::fields::{choice, optional, required};
-use crate::api::changes::ChangeLimit;
-use crate::api::limit_options::{LIMIT_OPTIONS, OFF};
-use crate::api::model::{HubView, Limit, LimitChange, LimitSettings, LimitTarget};
-use crate::http::dashboard::pages::limits::describe;
-use crate::http::dashboard::parts::text::{count, name};
-use crate::http::dashboard::parts::warnings;
-use crate::http::parameters::Parameters;
+use crate::dashboard::pages::limits::describe;
+use crate::dashboard::parts::text::{count, name};
+use crate::dashboard::parts::warnings;
+use crate::parameters::Parameters;
 
 /// Returns the change of the form `limit-{verb}`.
 pub(super) fn change_of(verb: &str, values: &Parameters) -> Result<Change, Status> {

@@ -25,6 +25,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use durahub_api::Call;
+use durahub_api::actions::ActionRequest;
+use durahub_api::changes::{
+    CallEntity, CallRequest, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule,
+    ChangeSettings, ControlStep, CreateHub, DeleteEntity, DeleteHub, InstanceAction,
+    Operation as _, RepairInstance, ResendActivities, SignalEntity, SignalRequest, StartInstance,
+    StartRequest, WaiveHandler,
+};
+use durahub_api::handlers::HandlerChange;
+use durahub_api::hub_settings::HUB_SETTINGS;
+use durahub_api::model::{
+    Action, ClusterChange, InstanceStatus, ItemKind, JobRequest, JobState, LimitChange,
+    ScheduleChange, ServerScheduleChange, StepAction, StepRequest, Time,
+};
+use durahub_base::input::duration;
+use durahub_base::input::time::{Direction, TimeReader};
+use durahub_base::input::words::words;
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -34,25 +51,8 @@ use super::links::{Link, Section};
 use super::page::{Content, Page, PageResult, Reply, redirect};
 use super::parts::frame;
 use super::parts::text::sentence;
-use crate::api::Call;
-use crate::api::actions::ActionRequest;
-use crate::api::changes::{
-    CallEntity, CallRequest, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule,
-    ChangeSettings, ControlStep, CreateHub, DeleteEntity, DeleteHub, InstanceAction,
-    Operation as _, RepairInstance, ResendActivities, SignalEntity, SignalRequest, StartInstance,
-    StartRequest, WaiveHandler,
-};
-use crate::api::handlers::HandlerChange;
-use crate::api::hub_settings::HUB_SETTINGS;
-use crate::api::model::{
-    Action, ClusterChange, InstanceStatus, ItemKind, JobRequest, JobState, LimitChange,
-    ScheduleChange, ServerScheduleChange, StepAction, StepRequest, Time,
-};
-use crate::http::parameters::Parameters;
-use crate::http::rest::ProblemType;
-use crate::input::duration;
-use crate::input::time::{Direction, TimeReader};
-use crate::input::words::words;
+use crate::parameters::Parameters;
+use crate::rest::ProblemType;
 
 /// The visible parts of a form.
 struct Form {

@@ -1,12 +1,12 @@
 //! Shows a preview in a form: the repeated side effects, the plan for a family, the other effects, and the options that change them.
 
+use durahub_api::model::{Action, RepairGroup, RepairPreview, StepEffect, Treatment};
 use maud::{Markup, html};
 
-use crate::api::model::{Action, RepairGroup, RepairPreview, StepEffect, Treatment};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{number, shorten};
-use crate::http::dashboard::parts::{form_button, instance_link, symbol, warnings};
-use crate::http::parameters::Parameters;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{number, shorten};
+use crate::dashboard::parts::{form_button, instance_link, symbol, warnings};
+use crate::parameters::Parameters;
 
 /// Maximum length of a line in a preview.
 const LINE_LENGTH: usize = 800;

@@ -1,11 +1,11 @@
 //! Shows why a rewind, a reset or a restart is refused: the cause, and the button that leads on.
 
+use durahub_api::model::{Obstacle, RepairPreview, See, SkipReason};
 use maud::{Markup, html};
 
-use crate::api::model::{Obstacle, RepairPreview, See, SkipReason};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::sentence;
-use crate::http::dashboard::parts::{form_button, instance_link};
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::sentence;
+use crate::dashboard::parts::{form_button, instance_link};
 
 /// `id` is the instance that the user wants to repair.
 pub(super) fn show(page: &Page, id: &str, preview: &RepairPreview) -> Markup {

@@ -4,18 +4,18 @@
 
 use std::collections::BTreeSet;
 
+use durahub_api::actions::FamilyOptions;
+use durahub_api::model::{Action, HubView, RepairOptions, SkipReason};
 use maud::html;
 use tonic::Status;
 
 use super::action::options;
 use super::fields::required;
 use super::{Form, preview, refusal};
-use crate::api::actions::FamilyOptions;
-use crate::api::model::{Action, HubView, RepairOptions, SkipReason};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::form_button;
-use crate::http::dashboard::parts::text::{name, sentence};
-use crate::http::parameters::Parameters;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::form_button;
+use crate::dashboard::parts::text::{name, sentence};
+use crate::parameters::Parameters;
 
 /// The effect of a reset to the end. `{}` stands for its targets.
 pub(super) const TO_END: &str =

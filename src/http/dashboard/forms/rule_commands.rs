@@ -1,13 +1,14 @@
 //! Turns the forms for limits and handlers into commands. `hub rule` has its own words: `default` removes, and `never` exempts.
 
+use durahub_api::changes::ChangeLimit;
+use durahub_api::handlers::{HandlerChange, Handlers, names_handler};
+use durahub_api::hub_settings::DEFAULT;
+use durahub_api::limit_options::{LIMIT_OPTIONS, LimitOption, NEVER};
+use durahub_api::model::{HubView, LimitChange, LimitTarget};
+use durahub_base::input::choice;
+
 use super::change::Change;
 use super::commands::CommandLine;
-use crate::api::changes::ChangeLimit;
-use crate::api::handlers::{HandlerChange, Handlers, names_handler};
-use crate::api::hub_settings::DEFAULT;
-use crate::api::limit_options::{LIMIT_OPTIONS, LimitOption, NEVER};
-use crate::api::model::{HubView, LimitChange, LimitTarget};
-use crate::input::choice;
 
 /// Returns the commands for a change of a rule. `None` if it has none.
 pub(super) async fn of(hub: &HubView, change: &Change) -> Option<Vec<CommandLine>> {

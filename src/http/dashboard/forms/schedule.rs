@@ -1,18 +1,18 @@
 //! The forms for the schedules that the server runs.
 
+use durahub_api::model::{
+    BackfillRequest, HubView, Overlap, SECOND, ScheduleSettings, ServerScheduleChange, Time,
+};
+use durahub_base::clock::exact_duration;
+use durahub_base::input::duration;
+use durahub_base::input::time::{Direction, TimeReader};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::fields::{choice, json, optional, required, time_field, time_label};
 use super::parse_tags;
-use crate::api::model::{
-    BackfillRequest, HubView, Overlap, SECOND, ScheduleSettings, ServerScheduleChange, Time,
-};
-use crate::clock::exact_duration;
-use crate::http::dashboard::parts::text::count;
-use crate::http::parameters::Parameters;
-use crate::input::duration;
-use crate::input::time::{Direction, TimeReader};
+use crate::dashboard::parts::text::count;
+use crate::parameters::Parameters;
 
 const OVERLAPS: [(&str, &str); 4] = [
     ("wait", "Start the new run afterwards"),

@@ -1,18 +1,18 @@
 //! The form that changes one step.
 
+use durahub_api::model::{
+    Execution, HubView, InstanceStatus, RepairPreview, Step, StepAction, StepKind, StepRequest,
+    StepState,
+};
 use maud::html;
 use tonic::Status;
 
 use super::fields::{choice, json, optional};
 use super::{Form, preview, refusal};
-use crate::api::model::{
-    Execution, HubView, InstanceStatus, RepairPreview, Step, StepAction, StepKind, StepRequest,
-    StepState,
-};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::name;
-use crate::http::dashboard::parts::warnings;
-use crate::http::parameters::Parameters;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::name;
+use crate::dashboard::parts::warnings;
+use crate::parameters::Parameters;
 
 pub(super) async fn form(
     page: &Page,

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::{Cluster, Node, PartitionStatus, Replica, Resource};
+use durahub_base::telemetry::version_text;
 use maud::{Markup, html};
 
-use crate::api::Call;
-use crate::api::model::{Cluster, Node, PartitionStatus, Replica, Resource};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::attention::cluster_problems;
-use crate::http::dashboard::parts::text::{bytes, count, number};
-use crate::http::dashboard::parts::{badge, meter, symbol, table};
-use crate::telemetry::version_text;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::attention::cluster_problems;
+use crate::dashboard::parts::text::{bytes, count, number};
+use crate::dashboard::parts::{badge, meter, symbol, table};
 
 /// A replica of a busy partition is always a few log entries behind. Up to this number, it counts as up to date.
 const NORMAL_LAG: u64 = 100;

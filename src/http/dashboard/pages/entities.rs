@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use maud::{Markup, html};
-
-use crate::api::Call;
-use crate::api::model::{
+use durahub_api::Call;
+use durahub_api::model::{
     CallStatus, Entity, EntityCall, EntityDetails, HubView, Lock, QueuedOperation,
 };
-use crate::http::dashboard::links::{Links, Section};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::payload::{failure, payload};
-use crate::http::dashboard::parts::text::{
+use maud::{Markup, html};
+
+use crate::dashboard::links::{Links, Section};
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::payload::{failure, payload};
+use crate::dashboard::parts::text::{
     bytes, count, exact_time, name, number, relative_time, rough_duration, sentence,
 };
-use crate::http::dashboard::parts::{
+use crate::dashboard::parts::{
     PAGE_ROWS, copy_button, form_button, instance_link, pager, tab, table,
 };
 

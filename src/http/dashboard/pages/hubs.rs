@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::InstanceStatus;
 use maud::html;
 use tonic::Status;
 
-use crate::api::Call;
-use crate::api::model::InstanceStatus;
-use crate::http::dashboard::links::Section;
-use crate::http::dashboard::page::{Page, PageResult, redirect};
-use crate::http::dashboard::parts::text::{number, relative_time};
-use crate::http::dashboard::parts::{PAGE_ROWS, form_button, pager, table};
+use crate::dashboard::links::Section;
+use crate::dashboard::page::{Page, PageResult, redirect};
+use crate::dashboard::parts::text::{number, relative_time};
+use crate::dashboard::parts::{PAGE_ROWS, form_button, pager, table};
 
 pub(crate) async fn landing(page: Arc<Page>) -> PageResult {
     redirect(&if page.links.hub.is_empty() {

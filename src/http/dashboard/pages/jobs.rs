@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::{HubView, Job, JobPhase};
 use maud::{Markup, html};
 
-use crate::api::Call;
-use crate::api::model::{HubView, Job, JobPhase};
-use crate::http::dashboard::links::Section;
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::text::{
+use crate::dashboard::links::Section;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::text::{
     capitalize, exact_time, instances, name, number, relative_time, shorten,
 };
-use crate::http::dashboard::parts::{badge, instance_link, meter, table};
+use crate::dashboard::parts::{badge, instance_link, meter, table};
 
 pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
     let jobs = hub.jobs().await?;

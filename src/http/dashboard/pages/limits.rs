@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use durahub_api::Call;
+use durahub_api::handlers::Handlers;
+use durahub_api::limit_options::{list_text, retry_time_text, time_or_never_text};
+use durahub_api::model::{HubView, Limit};
+use durahub_base::input::duration;
 use maud::{Markup, html};
 
-use crate::api::Call;
-use crate::api::handlers::Handlers;
-use crate::api::limit_options::{list_text, retry_time_text, time_or_never_text};
-use crate::api::model::{HubView, Limit};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::text::{count, name, number};
-use crate::http::dashboard::parts::{badge, form_button, table, warnings};
-use crate::input::duration;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::text::{count, name, number};
+use crate::dashboard::parts::{badge, form_button, table, warnings};
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let (limits, may_change) = (hub.limits().await?, page.may(Call::SetLimit));

@@ -3,27 +3,25 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use maud::{Markup, html};
-use tonic::Code;
-
-use crate::api::Call;
-use crate::api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
-use crate::api::instances::list::DueHandler;
-use crate::api::model::{
+use durahub_api::Call;
+use durahub_api::instances::filter::{KEYS, with_fixed_times, with_utc_times};
+use durahub_api::instances::list::DueHandler;
+use durahub_api::model::{
     Action, Failure, HubView, Instance, InstancePage, InstanceStatus, SearchOptions, Time,
     entity_name,
 };
-use crate::http::dashboard::links::{ROOTS, Section};
-use crate::http::dashboard::page::{Content, Page, PageResult, Reply, redirect};
-use crate::http::dashboard::parts::attention::retry_text;
-use crate::http::dashboard::parts::text::{
+use durahub_base::input::words::{clean, key_and_value, quote, words};
+use maud::{Markup, html};
+use tonic::Code;
+
+use crate::dashboard::links::{ROOTS, Section};
+use crate::dashboard::page::{Content, Page, PageResult, Reply, redirect};
+use crate::dashboard::parts::attention::retry_text;
+use crate::dashboard::parts::text::{
     capitalize, duration, error_name, exact_time, instances, name, relative_time, sentence, shorten,
 };
-use crate::http::dashboard::parts::{
-    PAGE_ROWS, form_button, instance_badge, instance_link, pager, tab,
-};
-use crate::http::rest::ProblemType;
-use crate::input::words::{clean, key_and_value, quote, words};
+use crate::dashboard::parts::{PAGE_ROWS, form_button, instance_badge, instance_link, pager, tab};
+use crate::rest::ProblemType;
 
 /// Number of words that an empty list removes, one at a time, to find the word that excludes all instances.
 const TESTED_WORDS: usize = 5;
@@ -41,9 +39,7 @@ pub(crate) async fn search(page: Arc<Page>, hub: HubView) -> PageResult {
 }
 
 pub(crate) async fn export(page: Arc<Page>, hub: HubView) -> PageResult {
-    crate::http::export::respond(hub, page.query.get("q"), page.query.get("format"))
-        .await
-        .map(Reply::Raw)
+    crate::export::respond(hub, page.query.get("q"), page.query.get("format")).await.map(Reply::Raw)
 }
 
 /// Completes text without filter words: it means a status, the name of an orchestrator, the beginning of an id, or the

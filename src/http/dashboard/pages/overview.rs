@@ -3,23 +3,23 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use maud::{Markup, html};
-
-use super::welcome::how_to_connect;
-use crate::api::Call;
-use crate::api::idle_entities;
-use crate::api::model::{
+use durahub_api::Call;
+use durahub_api::idle_entities;
+use durahub_api::model::{
     FailureGroup, Failures, HubCounts, HubReport, HubView, InstanceStatus, ItemKind, Point, SECOND,
     Series, SeriesRange, TaskHub, Time,
 };
-use crate::http::dashboard::links::{Link, Links, Section};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::chart::{Chart, percentiles};
-use crate::http::dashboard::parts::text::{
+use durahub_base::input::words::quote;
+use maud::{Markup, html};
+
+use super::welcome::how_to_connect;
+use crate::dashboard::links::{Link, Links, Section};
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::chart::{Chart, percentiles};
+use crate::dashboard::parts::text::{
     count, duration, error_name, minute, name, number, relative_time, rough_duration, shorten,
 };
-use crate::http::dashboard::parts::{badge, form_button, part, status_badge, tab, table};
-use crate::input::words::quote;
+use crate::dashboard::parts::{badge, form_button, part, status_badge, tab, table};
 
 /// Number of rows in the tables of failures and names, before and after a click on "Show more".
 const ROWS: [usize; 2] = [12, 250];

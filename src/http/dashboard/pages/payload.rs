@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use durahub_api::Call;
+use durahub_api::model::{Failure, HubView};
 use futures::stream;
 use maud::html;
 use tonic::Status;
 
-use crate::api::Call;
-use crate::api::model::{Failure, HubView};
-use crate::http::dashboard::page::{Content, Page, PageResult, Reply};
-use crate::http::dashboard::parts::instance_link;
-use crate::http::dashboard::parts::payload::causes;
-use crate::http::dashboard::parts::text::capitalize;
-use crate::http::download;
+use crate::dashboard::page::{Content, Page, PageResult, Reply};
+use crate::dashboard::parts::instance_link;
+use crate::dashboard::parts::payload::causes;
+use crate::dashboard::parts::text::capitalize;
+use crate::download;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     page.caller.authorize(Call::GetInstance, &hub.name)?;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use durahub_api::instances::filter::KEYS;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use crate::api::instances::filter::KEYS;
-use crate::http::dashboard::links::Link;
-use crate::http::dashboard::page::{Content, Page, PageResult};
-use crate::http::dashboard::parts::table;
-use crate::http::rest::{DOCUMENT, PROBLEM_TYPES};
+use crate::dashboard::links::Link;
+use crate::dashboard::page::{Content, Page, PageResult};
+use crate::dashboard::parts::table;
+use crate::rest::{DOCUMENT, PROBLEM_TYPES};
 
 /// The groups of operations, in the order of the page.
 const TAGS: [&str; 8] = [

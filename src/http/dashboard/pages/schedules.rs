@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::{HubView, ItemKind, SCHEDULE_PREFIX, Schedule, ScheduleState};
+use durahub_base::input::words::quote;
 use maud::{Markup, html};
 
 use super::server_schedules;
-use crate::api::Call;
-use crate::api::model::{HubView, ItemKind, SCHEDULE_PREFIX, Schedule, ScheduleState};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::attention::refusal;
-use crate::http::dashboard::parts::text::{name, relative_time};
-use crate::http::dashboard::parts::{PAGE_ROWS, badge, form_button, pager, table};
-use crate::input::words::quote;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::attention::refusal;
+use crate::dashboard::parts::text::{name, relative_time};
+use crate::dashboard::parts::{PAGE_ROWS, badge, form_button, pager, table};
 
 pub(crate) async fn list(page: Arc<Page>, hub: HubView) -> PageResult {
     let (schedules, report) =

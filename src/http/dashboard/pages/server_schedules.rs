@@ -2,20 +2,16 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::{HubView, ScheduleGap, ScheduleSettings, ServerSchedule};
+use durahub_base::clock::exact_duration;
 use maud::{Markup, html};
 
-use crate::api::Call;
-use crate::api::model::{HubView, ScheduleGap, ScheduleSettings, ServerSchedule};
-use crate::clock::exact_duration;
-use crate::http::dashboard::links::Section;
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::attention::gap_text;
-use crate::http::dashboard::parts::text::{
-    exact_time, in_zone, name, number, relative_time, shorten,
-};
-use crate::http::dashboard::parts::{
-    badge, form_button, instance_link, status_badge, table, warnings,
-};
+use crate::dashboard::links::Section;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::attention::gap_text;
+use crate::dashboard::parts::text::{exact_time, in_zone, name, number, relative_time, shorten};
+use crate::dashboard::parts::{badge, form_button, instance_link, status_badge, table, warnings};
 
 pub(super) fn list(page: &Page, schedules: &[ServerSchedule]) -> Markup {
     table(

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use durahub_api::model::{HubReport, HubView, ItemKind, Time, Worker};
 use maud::{Markup, html};
 
 use super::welcome::how_to_connect;
-use crate::api::model::{HubReport, HubView, ItemKind, Time, Worker};
-use crate::http::dashboard::links::Links;
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::attention::refusal;
-use crate::http::dashboard::parts::text::{
-    count, name, number, relative_time, rough_duration, sentence,
-};
-use crate::http::dashboard::parts::{PAGE_ROWS, badge, instance_link, meter, pager, table};
+use crate::dashboard::links::Links;
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::attention::refusal;
+use crate::dashboard::parts::text::{count, name, number, relative_time, rough_duration, sentence};
+use crate::dashboard::parts::{PAGE_ROWS, badge, instance_link, meter, pager, table};
 
 /// Maximum number of rows in the table of names, and of different labels of workers in each row.
 const NAMES_MAX: usize = 150;

@@ -1,18 +1,18 @@
 //! The lines below the navigation bar. Each line names a current problem and links to its cause.
 
+use durahub_api::Call;
+use durahub_api::model::{
+    Cluster, HeldInstances, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ScheduleGap,
+    ServerRetries, Time,
+};
+use durahub_base::input::words::quote;
+use durahub_base::telemetry::health::Phase;
 use durahub_proto::peer::{HarmfulItems, Isolation};
 use maud::{Markup, html};
 
 use super::text::{bytes, count, name, number, rough_duration};
-use crate::api::Call;
-use crate::api::model::{
-    Cluster, HeldInstances, HubProblem, ItemKind, MINUTE, NameHealth, RefusedName, ScheduleGap,
-    ServerRetries, Time,
-};
-use crate::http::dashboard::links::{Link, Section};
-use crate::http::dashboard::page::Page;
-use crate::input::words::quote;
-use crate::telemetry::health::Phase;
+use crate::dashboard::links::{Link, Section};
+use crate::dashboard::page::Page;
 
 /// Number of lines that are visible at once, and number of lines after a click.
 const VISIBLE: usize = 3;

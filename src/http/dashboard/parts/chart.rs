@@ -1,10 +1,10 @@
 //! Column charts as SVG.
 
+use durahub_api::model::{Percentiles, Time};
 use maud::{Markup, html};
 
 use super::text::{duration, minute, minute_with_zone};
-use crate::api::model::{Percentiles, Time};
-use crate::http::dashboard::links::Link;
+use crate::dashboard::links::Link;
 
 /// Width of a column with its gap, and height of the chart, in the units of the SVG.
 const COLUMN: usize = 4;

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{Html, IntoResponse as _, Response};
+use durahub_api::Call;
+use durahub_base::input::words::quote;
 use maud::{DOCTYPE, Markup, html};
 use tonic::{Code, Status};
 
 use super::text::{name, reveal_invisible, sentence};
-use crate::api::Call;
-use crate::http::HttpState;
-use crate::http::dashboard::forms;
-use crate::http::dashboard::links::{Links, Section};
-use crate::http::dashboard::page::{Content, Page};
-use crate::http::rest::ProblemType;
-use crate::input::words::quote;
+use crate::HttpState;
+use crate::dashboard::forms;
+use crate::dashboard::links::{Links, Section};
+use crate::dashboard::page::{Content, Page};
+use crate::rest::ProblemType;
 
 /// The entries of the navigation bar, each with the key that opens it after `g`.
 const SECTIONS: [(Section, &str, char); 9] = [

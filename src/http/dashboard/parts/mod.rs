@@ -6,12 +6,12 @@ pub(super) mod frame;
 pub(super) mod payload;
 pub(super) mod text;
 
+use durahub_api::model::{Instance, InstanceStatus, Time};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::links::{Link, Links};
 use super::page::Page;
-use crate::api::model::{Instance, InstanceStatus, Time};
 use text::{exact_time, sentence, shorten, show_spaces};
 
 /// Number of rows on a page of a list.

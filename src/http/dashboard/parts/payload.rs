@@ -2,12 +2,12 @@
 //!
 //! The formatter only adds white space and colours to the stored text. A JSON parser would round large numbers.
 
+use durahub_api::model::Failure;
 use maud::{Markup, html};
 
 use super::copy_button;
 use super::text::{bytes, shorten};
-use crate::api::model::Failure;
-use crate::http::dashboard::links::Link;
+use crate::dashboard::links::Link;
 
 /// A page shows at most this many bytes, and this many JSON tokens, of each payload.
 const SHOWN_BYTES: usize = 16 << 10;

@@ -2,12 +2,11 @@
 
 use std::fmt::{Display, Write as _};
 
+use durahub_api::model::{SECOND, Time, short_error_type};
 use jiff::tz::TimeZone;
 use maud::{Markup, html};
 
-use crate::api::model::{SECOND, Time, short_error_type};
-
-pub(crate) use crate::clock::{duration, rough_duration};
+pub(crate) use durahub_base::clock::{duration, rough_duration};
 
 /// Writes `1204` as `1,204`.
 pub(crate) fn number(number: impl Display) -> String {

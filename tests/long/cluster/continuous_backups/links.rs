@@ -95,6 +95,6 @@ async fn log_names_the_link_that_stops_the_restore_points() {
     })
     .await;
     let log = cluster.log_text(leader);
-    let mut of_backups = log.lines().filter(|line| line.contains("durahub::backup"));
+    let mut of_backups = log.lines().filter(|line| line.contains("durahub_backup"));
     assert_eq!(of_backups.find(|line| line.contains("cluster recover")), None);
 }

@@ -38,7 +38,7 @@ fn the_files_of_the_examples_and_the_demo_extend_the_advised_one() {
     let examples = ["python", "typescript", "csharp", "java", "go", "shop", "chat", "agents"];
     let read = |path: String| std::fs::read_to_string(project(&path)).unwrap();
     let mut files = Vec::from(examples.map(|it| read(format!("examples/{it}/hub.toml"))));
-    let demo = read("src/cli/demo/shop.rs".into());
+    let demo = read("src/commands/demo/shop.rs".into());
     files.push(demo.split("r#\"").nth(1).unwrap().split("\"#").next().unwrap().to_owned());
     for file in files {
         let table: toml::Table = file.parse().unwrap();

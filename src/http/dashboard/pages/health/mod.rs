@@ -1,19 +1,19 @@
 //! The health of all names as one table. [`name`] is the page of one name.
 
-pub(in crate::http::dashboard) mod name;
+pub(in crate::dashboard) mod name;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use maud::{Markup, html};
-
-use crate::api::model::{
+use durahub_api::model::{
     HubHealth, HubView, ItemKind, NameHealth, OTHER_NAMES, RunError, RunPoint,
 };
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::parts::chart::Chart;
-use crate::http::dashboard::parts::text::{self, duration, error_name, number, relative_time};
-use crate::http::dashboard::parts::{badge, pager, tab};
+use maud::{Markup, html};
+
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::parts::chart::Chart;
+use crate::dashboard::parts::text::{self, duration, error_name, number, relative_time};
+use crate::dashboard::parts::{badge, pager, tab};
 
 const ROWS: usize = 100;
 

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
+use durahub_api::Call;
+use durahub_api::model::{HubView, ItemKind, NameHealth, RunPoint};
+use durahub_base::input::words::quote;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::{badges, chart_of_runs, error, footnote};
-use crate::api::Call;
-use crate::api::model::{HubView, ItemKind, NameHealth, RunPoint};
-use crate::http::dashboard::links::{Link, Links, Section};
-use crate::http::dashboard::page::{Page, PageResult};
-use crate::http::dashboard::pages::limits::{handler_table, limit_table};
-use crate::http::dashboard::parts::attention::{held_text, pause_link, resend_link, trouble};
-use crate::http::dashboard::parts::chart::{Chart, percentiles};
-use crate::http::dashboard::parts::text::{count, duration, minute, name, number, relative_time};
-use crate::http::dashboard::parts::{
+use crate::dashboard::links::{Link, Links, Section};
+use crate::dashboard::page::{Page, PageResult};
+use crate::dashboard::pages::limits::{handler_table, limit_table};
+use crate::dashboard::parts::attention::{held_text, pause_link, resend_link, trouble};
+use crate::dashboard::parts::chart::{Chart, percentiles};
+use crate::dashboard::parts::text::{count, duration, minute, name, number, relative_time};
+use crate::dashboard::parts::{
     PAGE_ROWS, badge, form_button, instance_link, meter, part, tab, table,
 };
-use crate::input::words::quote;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {
     let wanted = page.query.get("name");

@@ -1,6 +1,6 @@
 //! The time axis of a timeline. It shortens long idle periods, so that a wait of days does not hide steps of seconds.
 
-use crate::api::model::{SECOND, Time};
+use durahub_api::model::{SECOND, Time};
 
 /// An idle period is shortened if it is longer than this time, and longer than a tenth of the axis.
 const IDLE_MIN: i64 = 5 * SECOND;

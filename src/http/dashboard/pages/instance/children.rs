@@ -1,11 +1,11 @@
 //! Counts the failed children of an orchestration, for the top of its page.
 
+use durahub_api::model::{Execution, HubView, Step, StepKind, StepState};
+use durahub_base::input::words::quote;
 use maud::{Markup, html};
 
-use crate::api::model::{Execution, HubView, Step, StepKind, StepState};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::number;
-use crate::input::words::quote;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::number;
 
 /// The error that a parent gets for a cancelled or terminated child. Somebody has wanted that end, so it is no failure.
 const STOPPED: &str = "SubOrchestrationTerminated";

@@ -1,11 +1,11 @@
 //! The sentences about the cancel, the deadline and the handler of an orchestration.
 
+use durahub_api::model::Ending;
 use maud::{Markup, html};
 
-use crate::api::model::Ending;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{exact_time, relative_time};
-use crate::http::dashboard::parts::{instance_link, status_badge};
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{exact_time, relative_time};
+use crate::dashboard::parts::{instance_link, status_badge};
 
 pub(super) fn show(page: &Page, ending: &Ending) -> Markup {
     html! {

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
+use durahub_api::model::{InstanceStatus, JoinedStep, Step, StepKind, StepState};
 use maud::{Markup, html};
 
-use crate::api::model::{InstanceStatus, JoinedStep, Step, StepKind, StepState};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::tab;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::tab;
 
 /// More steps with the same name in one turn share a row.
 const UNGROUPED_MAX: usize = 20;

@@ -1,5 +1,10 @@
 //! The first sentences of an instance's page: why the instance waits, or how it has ended.
 
+use durahub_api::Call;
+use durahub_api::model::{
+    Execution, Failure, HubView, Instance, InstanceStatus, StepState, Time, WaitingFor,
+    WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
+};
 use durahub_proto::wire;
 use maud::{Markup, html};
 use tonic::Status;
@@ -7,19 +12,12 @@ use tonic::Status;
 use super::children::Children;
 use super::states::failed_step;
 use super::{ending, repairs};
-use crate::api::Call;
-use crate::api::model::{
-    Execution, Failure, HubView, Instance, InstanceStatus, StepState, Time, WaitingFor,
-    WaitingReason, entity_name, excerpt, is_nondeterminism, wraps_step_error,
-};
-use crate::http::dashboard::links::Section;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::attention::refusal;
-use crate::http::dashboard::parts::form_button;
-use crate::http::dashboard::parts::payload::causes;
-use crate::http::dashboard::parts::text::{
-    capitalize, duration, error_name, exact_time, name, shorten,
-};
+use crate::dashboard::links::Section;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::attention::refusal;
+use crate::dashboard::parts::form_button;
+use crate::dashboard::parts::payload::causes;
+use crate::dashboard::parts::text::{capitalize, duration, error_name, exact_time, name, shorten};
 
 /// Maximum length of a sentence in the headline. It fits a complete non-determinism error.
 const TEXT_LENGTH: usize = 2500;

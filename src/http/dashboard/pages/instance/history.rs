@@ -1,14 +1,14 @@
 //! The history as text: the steps with their results, or the raw events.
 
+use durahub_api::model::{Execution, HubView, StepDetails, Time, excerpt};
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::states::{kind_name, state_class, state_name};
-use crate::api::model::{Execution, HubView, StepDetails, Time, excerpt};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::payload::HIDDEN;
-use crate::http::dashboard::parts::text::{count, duration, error_name, exact_time, name, shorten};
-use crate::http::dashboard::parts::{PAGE_ROWS, pager, symbol, table};
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::payload::HIDDEN;
+use crate::dashboard::parts::text::{count, duration, error_name, exact_time, name, shorten};
+use crate::dashboard::parts::{PAGE_ROWS, pager, symbol, table};
 
 /// A page of steps ends when their payloads have this size in bytes, because the node must read all of them.
 const PAYLOAD_BYTES: usize = 4 << 20;

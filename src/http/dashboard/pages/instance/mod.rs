@@ -18,12 +18,12 @@ mod title;
 
 use std::sync::Arc;
 
+use durahub_api::model::{Execution, HubView, Instance, entity_name};
 use maud::{Markup, html};
 
-use crate::api::model::{Execution, HubView, Instance, entity_name};
-use crate::http::dashboard::page::{Page, PageResult, redirect};
-use crate::http::dashboard::parts::text::relative_time;
-use crate::http::dashboard::parts::{part, tab};
+use crate::dashboard::page::{Page, PageResult, redirect};
+use crate::dashboard::parts::text::relative_time;
+use crate::dashboard::parts::{part, tab};
 use children::Children;
 
 pub(crate) async fn show(page: Arc<Page>, hub: HubView) -> PageResult {

@@ -1,17 +1,17 @@
 //! The panel beside the steps: the facts and payloads of the instance, or those of the selected step.
 
+use durahub_api::model::{Execution, HubView, Instance, StepDetails, StepKind, StepState, Time};
+use durahub_base::input::words::quote;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::repairs;
 use super::states::{NOT_FOLLOWED, UNUSED, kind_name, state_name};
-use crate::api::model::{Execution, HubView, Instance, StepDetails, StepKind, StepState, Time};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::attention::retry_text;
-use crate::http::dashboard::parts::instance_link;
-use crate::http::dashboard::parts::payload::{failure, payload};
-use crate::http::dashboard::parts::text::{bytes, count, duration, exact_time, name};
-use crate::input::words::quote;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::attention::retry_text;
+use crate::dashboard::parts::instance_link;
+use crate::dashboard::parts::payload::{failure, payload};
+use crate::dashboard::parts::text::{bytes, count, duration, exact_time, name};
 
 pub(super) fn of_instance(page: &Page, instance: &Instance, run: &Execution) -> Markup {
     let whole = |field| {

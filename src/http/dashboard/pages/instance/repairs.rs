@@ -1,16 +1,16 @@
 //! The parts of an instance's page that offer repairs, and that show earlier ones.
 
+use durahub_api::Call;
+use durahub_api::model::{
+    Execution, Instance, InstanceStatus, Step, StepAction, StepKind, StepState,
+};
 use maud::{Markup, html};
 
 use super::children::Children;
-use crate::api::Call;
-use crate::api::model::{
-    Execution, Instance, InstanceStatus, Step, StepAction, StepKind, StepState,
-};
-use crate::http::dashboard::links::Link;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{name, relative_time};
-use crate::http::dashboard::parts::{badge, form_button, instance_link, status_badge};
+use crate::dashboard::links::Link;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{name, relative_time};
+use crate::dashboard::parts::{badge, form_button, instance_link, status_badge};
 
 /// The headline of a held instance links to this many events.
 const EVENTS_MAX: usize = 5;

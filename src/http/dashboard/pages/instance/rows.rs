@@ -5,17 +5,17 @@
 
 use std::cmp::Reverse;
 
+use durahub_api::model::{
+    Execution, HubView, InstanceStatus, JoinedStep, Step, StepKind, StepState, Time,
+};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
 use super::entries::{Entry, first_shown, group, has_filter, matches_filter};
 use super::states::{failed_step, state_class, state_name};
-use crate::api::model::{
-    Execution, HubView, InstanceStatus, JoinedStep, Step, StepKind, StepState, Time,
-};
-use crate::http::dashboard::links::Link;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::text::{count, duration, error_name, number, rough_duration};
+use crate::dashboard::links::Link;
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::text::{count, duration, error_name, number, rough_duration};
 
 /// The row of a retried step draws at most this many attempts and timers.
 const BARS_MAX: usize = 20;

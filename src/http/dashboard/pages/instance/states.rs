@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use crate::api::model::{Execution, Step, StepKind, StepState};
+use durahub_api::model::{Execution, Step, StepKind, StepState};
 
 /// The state of a step that was sent, but whose result the orchestration has not received.
 pub(super) const UNUSED: &str = "result unused";

@@ -1,5 +1,6 @@
 //! The timeline: a table of steps with bars on one time axis.
 
+use durahub_api::model::{Execution, HubView, Step, StepKind, StepState, Time};
 use maud::{Markup, html};
 use tonic::Status;
 
@@ -7,11 +8,10 @@ use super::axis::Axis;
 use super::rows::{self, RowContent, StepRow};
 use super::states::{kind_name, state_class, state_name};
 use super::{entries, repairs};
-use crate::api::model::{Execution, HubView, Step, StepKind, StepState, Time};
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::attention::retry_text;
-use crate::http::dashboard::parts::symbol;
-use crate::http::dashboard::parts::text::{
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::attention::retry_text;
+use crate::dashboard::parts::symbol;
+use crate::dashboard::parts::text::{
     count, duration, error_name, name, relative_time, rough_duration, shorten,
 };
 

@@ -1,17 +1,17 @@
 //! The top of an instance's page: its ancestors, its name, its buttons and its tags.
 
+use durahub_api::Call;
+use durahub_api::model::{Action, Ending, HANDLER_TAG, HubView, Instance, InstanceStatus};
+use durahub_base::input::words::quote;
 use maud::{Markup, html};
 
 use super::children::Children;
 use super::repairs;
-use crate::api::Call;
-use crate::api::model::{Action, Ending, HANDLER_TAG, HubView, Instance, InstanceStatus};
-use crate::http::dashboard::links::Section;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::pages::list::display_name;
-use crate::http::dashboard::parts::text::{name, relative_time, shorten};
-use crate::http::dashboard::parts::{copy_button, form_button, instance_badge};
-use crate::input::words::quote;
+use crate::dashboard::links::Section;
+use crate::dashboard::page::Page;
+use crate::dashboard::pages::list::display_name;
+use crate::dashboard::parts::text::{name, relative_time, shorten};
+use crate::dashboard::parts::{copy_button, form_button, instance_badge};
 
 /// Maximum number of ancestors above the title.
 const ANCESTORS_MAX: usize = 8;

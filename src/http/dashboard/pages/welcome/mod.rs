@@ -1,10 +1,10 @@
 //! How to connect a first worker. The programs in this directory have fields such as `$HUB` for the values of this server.
 
+use durahub_api::Call;
 use maud::{Markup, html};
 
-use crate::api::Call;
-use crate::http::dashboard::page::Page;
-use crate::http::dashboard::parts::{code_block, tab};
+use crate::dashboard::page::Page;
+use crate::dashboard::parts::{code_block, tab};
 
 struct Sample {
     language: &'static str,
