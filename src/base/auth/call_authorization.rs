@@ -27,6 +27,10 @@ pub const DEFAULT_HUB: &str = "default";
 /// Maximum number of characters that an audit line copies from one field of an HTTP request.
 const AUDITED_TEXT_MAX: usize = 1000;
 
+fn shortened(text: &str) -> String {
+    text.chars().take(AUDITED_TEXT_MAX).collect()
+}
+
 /// The instance and the task hub of a call, for its line in the audit log. The handler of the call sets them, because
 /// only the handler reads the message.
 #[derive(Clone, Debug, Default)]
@@ -49,14 +53,14 @@ impl AuditSubject {
     /// Sets the instance for the audit line. Only the first call of this function has an effect.
     pub fn set_instance(&self, instance: &str) {
         if !instance.is_empty() {
-            let _ = self.0.instance.set(instance.chars().take(AUDITED_TEXT_MAX).collect());
+            let _ = self.0.instance.set(shortened(instance));
         }
     }
 
     /// Sets the task hub for the audit line. A handler uses this function if the message of the call names the task hub
     /// ([`Requirement::ReadNamed`]).
     pub fn set_hub(&self, hub: &str) {
-        let _ = self.0.hub.set(hub.to_owned());
+        let _ = self.0.hub.set(shortened(hub));
     }
 }
 
@@ -64,16 +68,7 @@ impl Authorizer {
     /// Writes the audit line for a login, or for a change at the HTTP port, that has no valid credentials.
     pub fn audit_unauthenticated(&self, what: &str, from: SocketAddr) {
         let from = &from.to_string();
-        self.0.audit.record(&AuditEntry {
-            who: None,
-            from,
-            what,
-            hub: "",
-            subject: "",
-            allowed: false,
-            code: None,
-            removed: &[],
-        });
+        self.0.audit.record(&AuditEntry { from, what, allowed: false, ..Default::default() });
     }
 
     /// Checks a request to the dashboard or the REST API. Returns the audit line of an allowed request.
@@ -90,7 +85,7 @@ impl Authorizer {
             rule,
             identity: Some(identity.clone()),
             from: from.to_string(),
-            hub: hub.chars().take(AUDITED_TEXT_MAX).collect(),
+            hub: shortened(hub),
             subject: AuditSubject::default(),
             is_allowed: decision.is_ok(),
             code: None,
@@ -142,7 +137,7 @@ impl Authorizer {
                 rule,
                 identity: identity.as_ref().ok().cloned(),
                 from: connection.map(|info| info.remote.to_string()).unwrap_or_default(),
-                hub: hub(&head.headers).to_owned(),
+                hub: shortened(hub(&head.headers)),
                 subject: AuditSubject::default(),
                 is_allowed: decision.is_ok(),
                 code: None,

@@ -161,3 +161,12 @@ async fn audit_log_records_calls_of_disconnected_clients() {
         assert_eq!(of_it.count(), 1, "lines of {}", state.instance_id);
     }
 }
+
+/// Otherwise a caller without credentials could fill the disk.
+#[tokio::test]
+async fn a_line_has_only_the_beginning_of_a_long_name() {
+    let secured = SecuredServer::start(&[]).await;
+    let stranger = Client::over(secured.channel(None)).in_hub(&"x".repeat(10_000));
+    stranger.rpc().start_instance(wire::CreateInstanceRequest::default()).await.unwrap_err();
+    assert_eq!(lines(&secured, 1).await[0]["hub"], "x".repeat(1000));
+}
