@@ -6,7 +6,7 @@ use durahub_api::model::Items;
 use durahub_base::input::duration;
 use durahub_proto::own::rest_service_client::RestServiceClient;
 use durahub_proto::own::{RestRequest, RestResponse};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::{Code, Status};
@@ -58,7 +58,9 @@ impl Rest {
 }
 
 fn encode(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
+    // The router does not decode the fixed parts of a path, such as `server-schedules`.
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 /// A request that has not been sent yet.
@@ -106,7 +108,8 @@ impl RestCall {
         let mut client =
             RestServiceClient::new(self.connection).max_decoding_message_size(usize::MAX);
         match client.call(self.request).await {
-            Err(status) if status.code() == Code::Unimplemented => {
+            // A node that does not know the call gives no reason.
+            Err(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
                 let text = concat!(
                     "the server has another version than this command (",
                     env!("CARGO_PKG_VERSION"),

@@ -64,7 +64,7 @@ async fn hubs_are_created_listed_and_deleted() {
     run(&server, &get).await.code(0);
     run(&server, &["hub", "create", "orders", "--recreate", "--yes"]).await.code(0);
     let gone = run(&server, &get).await.code(3);
-    assert!(gone.err.contains("there is no instance a"), "{gone:?}");
+    assert!(gone.err.contains("instance a does not exist"), "{gone:?}");
 
     run(&server, &["hub", "delete", "orders", "--yes"]).await.code(0);
     assert_eq!(names(&run(&server, &["hub", "list", "--output", "json"]).await), ["default"]);
