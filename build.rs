@@ -1,4 +1,4 @@
-//! Passes the commit of this build to the program, because many builds have the same version number.
+//! Passes the commit of this build to the binary, because many builds have the same version number.
 //!
 //! The variable `BUILD_COMMIT` names the commit if the sources are no git checkout, as in the build of the image.
 

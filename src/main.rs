@@ -1,4 +1,4 @@
-//! The program `durahub`. All its code is in [`durahub::commands`].
+//! The binary `durahub`. All its code is in [`durahub::commands`].
 
 use std::process::ExitCode;
 

@@ -13,7 +13,6 @@ use durahub_proto::peer::{
     DrainRequest, DrainResponse, RemoveNodeRequest, RemoveNodeResponse, StatusRequest,
     StatusResponse, TransferLeaderRequest, TransferLeaderResponse, admin_client,
 };
-use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::service::Interceptor;
@@ -41,32 +40,31 @@ pub enum AdminError {
 }
 
 /// Executes the requests of operators.
+#[tonic::async_trait]
 pub trait AdminService: Send + Sync + 'static {
     /// Returns the status of the cluster: nodes, partitions, leaders, replication lag and database sizes. If a node
     /// does not answer, the status contains no data of this node.
-    fn status(&self) -> BoxFuture<'_, Result<StatusResponse, AdminError>>;
+    async fn status(&self) -> Result<StatusResponse, AdminError>;
 
     /// Reserves an id for a node that will join. Returns the id.
-    fn add_node(&self, request: AddNodeRequest) -> BoxFuture<'_, Result<u64, AdminError>>;
+    async fn add_node(&self, request: AddNodeRequest) -> Result<u64, AdminError>;
 
     /// Marks a node for removal. The controller then moves its replicas to other nodes.
-    fn remove_node(&self, node: u64) -> BoxFuture<'_, Result<(), AdminError>>;
+    async fn remove_node(&self, node: u64) -> Result<(), AdminError>;
 
     /// Transfers the leadership of a Raft group to the node `to`.
-    fn transfer_leader(&self, group: u32, to: u64) -> BoxFuture<'_, Result<(), AdminError>>;
+    async fn transfer_leader(&self, group: u32, to: u64) -> Result<(), AdminError>;
 
     /// Drains a node: the controller moves the leaders on this node to other nodes. If `undo` is true, the node may
     /// lead Raft groups again.
-    fn drain(&self, node: u64, undo: bool) -> BoxFuture<'_, Result<(), AdminError>>;
+    async fn drain(&self, node: u64, undo: bool) -> Result<(), AdminError>;
 
     /// Begins a backup with the state of all groups at one moment. If `without_quorum` is true, the backup instead
     /// contains the newest remaining replica of each group.
-    fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>>;
+    async fn backup(&self, without_quorum: bool) -> Result<BackupStream, AdminError>;
 
     /// Makes a node begin a compaction of its whole database. The status of the node shows when it has finished.
-    fn compact(&self, _node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(async { Err(AdminError::Refused("this node cannot compact".to_owned())) })
-    }
+    async fn compact(&self, node: u64) -> Result<(), AdminError>;
 
     /// The value of `BackupHeader::origin` in the backups of this cluster.
     fn origin(&self) -> u64;

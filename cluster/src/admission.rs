@@ -1,6 +1,6 @@
 //! Admission control: a leader can refuse commands while its node is short of disk space or memory.
 //!
-//! The program that runs the node provides an [`AdmissionCheck`]. The leader of a Raft group calls this check before it
+//! The application that runs the node provides an [`AdmissionCheck`]. The leader of a Raft group calls this check before it
 //! appends a command to the log. Followers do not call the check, because they must store every log entry of the
 //! leader.
 
@@ -49,10 +49,6 @@ pub struct Refusal {
 /// A function that accepts or refuses a command of the given class. The leader calls the function before it appends the
 /// command to the log. The function must not block.
 pub type AdmissionCheck = Arc<dyn Fn(AdmissionClass) -> Result<(), Refusal> + Send + Sync>;
-
-pub(crate) fn admit_all() -> AdmissionCheck {
-    Arc::new(|_| Ok(()))
-}
 
 #[cfg(test)]
 mod tests {

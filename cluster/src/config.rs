@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::admission::{AdmissionCheck, admit_all};
+use crate::admission::AdmissionCheck;
 use crate::error::StartError;
 use crate::peer::{ExpelledHook, NoPeers, Transport};
-use crate::raft::batch::COMMANDS_LIMIT;
 use crate::store::FaultHook;
 use crate::store::cold::{ColdOptions, MOVE_BYTES, OPEN_FILES};
 use crate::store::disk::DatabaseOptions;
@@ -16,9 +15,6 @@ use crate::store::state::progress::CheckProgress;
 
 /// Maximum number of partitions in a cluster.
 pub const PARTITIONS_LIMIT: u32 = 1024;
-/// Upper limit for the size of a command and of a log entry, in bytes. It is half of the largest message between nodes,
-/// so that a log entry with its headers always fits into one message.
-const ENTRY_LIMIT: usize = 128 << 20;
 
 /// Source of time and randomness. Each call returns the nanoseconds since the Unix epoch and 64 new random bits.
 pub type StampSource = Arc<dyn Fn() -> (i64, u64) + Send + Sync>;
@@ -111,11 +107,11 @@ pub struct Options {
     /// false.
     pub disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Function that receives the size of the disk, and returns how many bytes the file `reserve` must leave free. With
-    /// these free bytes, the program should refuse new work and continue existing work. The default function returns 0.
+    /// these free bytes, the application should refuse new work and continue existing work. The default function returns 0.
     pub kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
-    /// Commit from which the program was built, for the status of the cluster. Empty if it is unknown.
+    /// Commit from which the binary was built, for the status of the cluster. Empty if it is unknown.
     pub commit: String,
-    /// Public keys for which the program wants its backups encrypted. The node only passes them on with each backup.
+    /// Public keys for which the application wants its backups encrypted. The node only passes them on with each backup.
     pub backup_keys: Vec<String>,
     /// Number of log entries between two snapshots of a Raft group. After a snapshot, the group may purge old log
     /// entries.
@@ -131,9 +127,9 @@ pub struct Options {
     pub check_progress: Arc<CheckProgress>,
     /// Whether the controller moves the leaders away from a node that is far slower than its peers.
     pub avoids_slow_nodes: bool,
-    /// Whether the logs keep their entries until the program has archived them.
+    /// Whether the logs keep their entries until the application has archived them.
     pub archives_logs: bool,
-    /// Usual time until the program archives an entry.
+    /// Usual time until the application archives an entry.
     pub archive_interval: Duration,
     /// The first bytes of the keys whose rows move from the database to cold files. If there are none, no row moves.
     pub cold_tables: &'static [u8],
@@ -158,7 +154,7 @@ impl Default for Options {
                 std::process::exit(EXPELLED_EXIT_CODE);
             }),
             limits: BatchSizes::default(),
-            admit: admit_all(),
+            admit: Arc::new(|_| Ok(())),
             disk_is_short: Arc::new(|| false),
             kept_free: Arc::new(|_| 0),
             commit: String::new(),
@@ -184,15 +180,8 @@ pub(crate) fn validate(config: &NodeConfig) -> Result<(), StartError> {
     if config.partitions == 0 || config.partitions > PARTITIONS_LIMIT {
         return refuse("partitions", config.partitions.to_string(), "between 1 and 1024");
     }
-    let limits = &config.options.limits;
-    let commands = limits.entry_commands;
-    if commands == 0 || commands > COMMANDS_LIMIT {
-        return refuse("entry_commands", commands.to_string(), "between 1 and 65536");
-    }
-    for (name, value) in [("in_flight", limits.in_flight), ("waiting", limits.waiting)] {
-        if value == 0 {
-            return refuse(name, value.to_string(), "at least 1");
-        }
+    if config.options.limits.in_flight == 0 {
+        return refuse("in_flight", "0".into(), "at least 1");
     }
     if config.options.replication_factor == 0 {
         return refuse("replication-factor", "0".into(), "at least 1");
@@ -200,29 +189,20 @@ pub(crate) fn validate(config: &NodeConfig) -> Result<(), StartError> {
     if !config.options.join.is_empty() && !config.options.initial_members.is_empty() {
         return refuse("join", "set".into(), "left out if --initial-cluster is set");
     }
-    for (name, value) in
-        [("command_bytes", limits.command_bytes), ("entry_bytes", limits.entry_bytes)]
-    {
-        if value > ENTRY_LIMIT {
-            return refuse(name, value.to_string(), "at most 134217728");
-        }
-    }
     Ok(())
 }
 
 /// Limits of the log entries and of the proposals of one Raft group.
+///
+/// Keep both sizes within 128 MiB, half of the largest message between nodes, so that an entry with its headers fits into one.
 #[derive(Clone, Debug)]
 pub struct BatchSizes {
     /// Maximum size of a command in bytes.
     pub command_bytes: usize,
     /// Maximum size of a log entry in bytes. An entry with a single command may be larger.
     pub entry_bytes: usize,
-    /// Maximum number of commands in one log entry. The highest allowed value is 65,536.
-    pub entry_commands: usize,
     /// Maximum number of log entries of a Raft group that are proposed and not applied yet.
     pub in_flight: usize,
-    /// Maximum number of commands that wait for the next log entry. If more commands arrive, their callers must wait.
-    pub waiting: usize,
     /// Time limit of a proposal. After this time, the caller receives an error, although the command may still be
     /// committed.
     pub timeout: Duration,
@@ -233,9 +213,7 @@ impl Default for BatchSizes {
         Self {
             command_bytes: 8 << 20,
             entry_bytes: 1 << 20,
-            entry_commands: 1024,
             in_flight: 1,
-            waiting: 4096,
             timeout: Duration::from_secs(15),
         }
     }

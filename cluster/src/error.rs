@@ -54,9 +54,9 @@ impl Error {
         Self::unavailable(Self::DAMAGED_READ)
     }
 
-    /// Whether a query has failed because it needs a damaged cold file.
+    /// Whether a query has failed because it needs a damaged cold file. A remote leader sends its whole message as the reason.
     pub fn is_damaged_read(&self) -> bool {
-        matches!(self, Self::Unavailable(reason) if reason == Self::DAMAGED_READ)
+        matches!(self, Self::Unavailable(reason) if reason.ends_with(Self::DAMAGED_READ))
     }
 }
 
@@ -145,7 +145,7 @@ pub enum StartError {
         path: PathBuf,
         /// Format version of the data directory.
         found: u32,
-        /// Newest format version that this program can read.
+        /// Newest format version that this binary can read.
         known: u32,
     },
     /// The data directory belongs to another node.

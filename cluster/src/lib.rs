@@ -1,8 +1,8 @@
 //! Replicates any deterministic state machine over many Raft groups.
 //!
-//! A cluster has one metadata group and a fixed number of partitions. Each of them is a Raft group. A program starts a
+//! A cluster has one metadata group and a fixed number of partitions. Each of them is a Raft group. An application starts a
 //! [`Node`] and proposes commands to a [`Partition`]. A quorum stores each command, and all replicas apply the commands
-//! in the same order. The program can then read the changed rows. A single node is a cluster with one member and uses
+//! in the same order. The application can then read the changed rows. A single node is a cluster with one member and uses
 //! the same code.
 //!
 //! Read the modules in this order:

@@ -1,4 +1,4 @@
-//! The replicated state machine: the interface between this package and the program that uses it.
+//! The replicated state machine: the interface between this package and the application that uses it.
 //!
 //! This package keeps the replicas of a [`StateMachine`] equal. To apply a command, it calls the state machine with the
 //! rows of one Raft group, a [`Stamp`] and the command. The state machine returns changed rows, a reply for the caller,
@@ -9,7 +9,7 @@
 //! - the result depends only on the rows, the stamp and the command, and never on a clock, randomness or the order of a
 //!   hash map;
 //! - invalid input leads to a reply, never to a panic, because a panic in `apply` would repeat on every replica;
-//! - effects are not stored. So after a restart or a change of the leader, the program must find the same work in the
+//! - effects are not stored. So after a restart or a change of the leader, the application must find the same work in the
 //!   rows.
 
 use std::collections::BTreeMap;

@@ -23,7 +23,7 @@ macro_rules! table {
             metrics::gauge!($p_name, "partition" => group.to_string())
         })*
 
-        /// Registers the descriptions of all metrics in this package. The program must install its metrics recorder
+        /// Registers the descriptions of all metrics in this package. The application must install its metrics recorder
         /// before this call and before it starts a node. Otherwise the metrics are lost.
         pub fn describe() {
             $(metrics::describe_histogram!($h_name, Unit::$h_unit, $h_help);)*

@@ -415,6 +415,10 @@ impl EventCategory {
     }
 }
 
+pub(crate) fn is_external(event: &[u8]) -> bool {
+    EventCategory::of(event) == EventCategory::Raised
+}
+
 pub(crate) fn is_fired_timer(event: &[u8]) -> bool {
     type_field(event) == Some(13)
 }

@@ -7,7 +7,7 @@
 //! - `decide` turns a command into events.
 //! - `evolve` turns events into row changes.
 //! - [`state`] contains the stored records and the tables with their keys.
-//! - [`read`] contains the queries of the engine and of the rest of the program.
+//! - [`read`] contains the queries of the engine and of the rest of the binary.
 //! - [`repair`] computes the histories of rewinds and resets.
 //! - `rerun` is the gate that decides whether steps may run a second time.
 //! - `report` builds the input of a handler.

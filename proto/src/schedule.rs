@@ -64,9 +64,4 @@ impl Overlap {
     pub fn name(self) -> &'static str {
         ["skip", "wait", "allow", "terminate"][self as usize]
     }
-
-    /// Returns the value with this word.
-    pub fn named(name: &str) -> Option<Overlap> {
-        Overlap::ALL.into_iter().find(|overlap| overlap.name() == name)
-    }
 }

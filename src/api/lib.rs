@@ -19,7 +19,7 @@
 //! - [`status`], [`call_spans`]: the status codes of errors, and the tracing spans of calls;
 //! - [`time`]: the clock of a server for tests.
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 // The futures of calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]
@@ -59,6 +59,7 @@ use durahub_runtime::partition::Partitions;
 use durahub_runtime::partition::reader::{self, PartitionReader};
 use durahub_runtime::partition::state_machine::{Partition, VersionGate as _};
 use durahub_runtime::policy::{MessageSizes, PolicyHandle};
+use futures::future::try_join_all;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -116,6 +117,8 @@ struct Shared {
     entropy: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Limits the number of list pages that the node builds at the same time.
     page_slots: tokio::sync::Semaphore,
+    /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page slots.
+    search_slots: tokio::sync::Semaphore,
     /// Limits the number of purges by filter that run at the same time.
     purge_slots: tokio::sync::Semaphore,
     delivered_answers: entities::delivered_answers::DeliveredAnswers,
@@ -145,6 +148,7 @@ impl Api {
             dispatch,
             entropy: Box::new(entropy),
             page_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE),
+            search_slots: tokio::sync::Semaphore::new(pages::PAGES_AT_ONCE / 2),
             purge_slots: tokio::sync::Semaphore::new(endings::purge::FILTERS_AT_ONCE),
             delivered_answers: Default::default(),
             reads: Default::default(),
@@ -188,6 +192,12 @@ impl Api {
             "{log_message}"
         );
         Ok(())
+    }
+
+    /// Runs a query on all partitions, like [`read_partition`].
+    async fn read_all<Q: read::Query>(&self, query: Q) -> Result<Vec<Q::Answer>, Status> {
+        let reads = self.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
+        try_join_all(reads).await
     }
 
     /// Whether all nodes of the cluster know a feature.

@@ -19,7 +19,8 @@ pub struct Choice {
     pub backup: StoredBackup,
     pub log: Option<LogToApply>,
     pub warnings: Vec<String>,
-    millis: i64,
+    /// The time of the state, in milliseconds since the Unix epoch.
+    pub millis: i64,
 }
 
 /// The part of a chain between a base and a restore point.
@@ -61,11 +62,6 @@ impl Choice {
         choose(from, Inventory::read(from).await?, wanted).await
     }
 
-    /// The time of the state, in milliseconds since the Unix epoch.
-    pub fn millis(&self) -> i64 {
-        self.millis
-    }
-
     /// See [`StoredBackup::order`].
     fn order(&self) -> i64 {
         let of_log =
@@ -89,10 +85,6 @@ impl Choice {
             Some(log) => Some(log.restore_point.indexes.iter().sum()),
             None => self.backup.manifest.entries,
         }
-    }
-
-    pub fn has_log(&self) -> bool {
-        self.log.is_some()
     }
 }
 

@@ -26,7 +26,7 @@
 //! - [`schedule`]: stores backups at an interval, [`pace`] bounds their rate, and [`retention`] deletes the old ones;
 //! - [`continuous`]: stores the log between the backups.
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 // The futures of calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]

@@ -81,7 +81,7 @@ impl fmt::Display for BackupName {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
-    /// Version of the program that has written the backup.
+    /// Version of the binary that has written the backup.
     pub version: String,
     pub cluster: String,
     pub partitions: u32,

@@ -9,7 +9,7 @@
 //! - [`collections`]: the fast hash maps
 //! - [`platform`]: what differs between Unix and Windows
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 
 pub mod admission;

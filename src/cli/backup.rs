@@ -10,8 +10,8 @@ use durahub_cluster::admin::AdminClient;
 use durahub_cluster::admin::messages::BackupHeader;
 
 use super::cluster::with_exit_code;
-use super::connect::{Output, ServerArgs, invalid_argument};
-use super::failure::{EXIT_CODES, Failure, Reason};
+use super::connect::{ServerArgs, invalid_argument};
+use super::failure::{EXIT_CODES, Failure};
 use super::output::{self, print};
 use super::stored_backups::{as_json, describe, list, verify};
 
@@ -104,10 +104,7 @@ pub async fn run(args: BackupArgs) -> anyhow::Result<()> {
             let keys = args.encryption.keys()?;
             let client = args.server.connect_as_operator().await?;
             let backup = store(client, &location, keys).await.map_err(with_exit_code)?;
-            match format {
-                Output::Json => output::print_json(&as_json(&backup)),
-                Output::Table => print(&format!("{} is stored\n", describe(&backup))),
-            }
+            format.print(&format!("{} is stored\n", describe(&backup)), &as_json(&backup))
         }
     }
 }
@@ -136,7 +133,7 @@ pub(crate) async fn recover(args: &RecoverArgs, client: &mut AdminClient) -> any
     print(&describe_loss(&stream.header))?;
     if !args.yes && !is_confirmed().await? {
         let text = "nothing was stored; add --yes to accept this loss";
-        return Err(Failure::new(Reason::Usage, text).into());
+        return Err(Failure::usage(text).into());
     }
     let options = WriteOptions { kind: BackupKind::Recovered, keys, link: None };
     let (directory, manifest) = durahub_backup::write(&location, stream, &options).await?;

@@ -184,15 +184,14 @@ async fn execute(
             client.transfer_leader(partition, node_id).await?;
             format!("node {node_id} is the leader of partition {partition}\n")
         }
-        ClusterCommand::Drain { node_id, undo: false } => {
-            client.drain(node_id, false).await?;
-            format!(
-                "the cluster moves all leaders away from node {node_id}; the node keeps its replicas\n"
-            )
-        }
-        ClusterCommand::Drain { node_id, undo: true } => {
-            client.drain(node_id, true).await?;
-            format!("node {node_id} can lead partitions again\n")
+        ClusterCommand::Drain { node_id, undo } => {
+            client.drain(node_id, undo).await?;
+            match undo {
+                true => format!("node {node_id} can lead partitions again\n"),
+                false => format!(
+                    "the cluster moves all leaders away from node {node_id}; the node keeps its replicas\n"
+                ),
+            }
         }
     };
     output::print(&result)
@@ -229,13 +228,10 @@ fn check_remaining_copies(status: &StatusResponse, removed: u64) -> Result<(), F
     let (removed, others): (Vec<_>, Vec<_>) =
         status.nodes.iter().filter(is_member).partition(|node| node.node == removed);
     match (&removed[..], &others[..]) {
-        ([removed], [last]) if status.replication_factor > 1 => Err(Failure::new(
-            Reason::Usage,
-            format!(
-                "without node {}, only one copy of the data remains, on node {}: add --yes to remove the node anyway",
-                removed.node, last.node
-            ),
-        )),
+        ([removed], [last]) if status.replication_factor > 1 => Err(Failure::usage(format!(
+            "without node {}, only one copy of the data remains, on node {}: add --yes to remove the node anyway",
+            removed.node, last.node
+        ))),
         _ => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use durahub_api::model::Count;
 use durahub_base::telemetry::logs;
 
-use super::failure::{Failure, Reason};
+use super::failure::Failure;
 
 /// Whether a person can answer a question.
 pub(crate) fn has_terminal() -> bool {
@@ -22,11 +22,8 @@ pub(crate) fn ask(question: &str, change: &str) -> anyhow::Result<()> {
     }
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(
-            Reason::Usage,
-            format!("nothing has changed; add --yes to confirm the {change}"),
-        )
-        .into()),
+        _ => Err(Failure::usage(format!("nothing has changed; add --yes to confirm the {change}"))
+            .into()),
     }
 }
 

@@ -145,10 +145,9 @@ pub fn select_task_hub(address: &ServerAddress, named: Option<&str>) -> Result<S
         named.or(address.task_hub.as_deref()),
         misspelt.find(|it| it.strip_prefix("DURAHUB_").is_some_and(means_task_hub)),
     ) {
-        (None, Some(name)) => Err(Failure::new(
-            Reason::Usage,
-            format!("unknown variable {name}; did you mean {HUB_VARIABLE}?"),
-        )),
+        (None, Some(name)) => {
+            Err(Failure::usage(format!("unknown variable {name}; did you mean {HUB_VARIABLE}?")))
+        }
         (task_hub, _) => Ok(task_hub.unwrap_or("default").trim().to_owned()),
     }
 }
@@ -160,6 +159,16 @@ pub enum Output {
     Table,
     /// JSON for programs.
     Json,
+}
+
+impl Output {
+    /// Prints a result in this format.
+    pub fn print(self, text: &str, json: &impl serde::Serialize) -> anyhow::Result<()> {
+        match self {
+            Output::Table => output::print(text),
+            Output::Json => output::print_json(json),
+        }
+    }
 }
 
 impl ServerArgs {
@@ -237,7 +246,7 @@ pub async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
             "{url} is the HTTP port of a node, for health and metrics; --endpoint must be its gRPC port (by default \
              8080)"
         );
-        return Err(Failure::new(Reason::Usage, text));
+        return Err(Failure::usage(text));
     }
     let mut text = format!("cannot connect to {url}");
     add_causes(&mut text, &*error);
@@ -253,16 +262,13 @@ pub async fn channel(url: &str, args: &ClientArgs) -> Result<Channel, Failure> {
 /// Returns the settings for connections to the server at a URL.
 pub fn endpoint(url: &str) -> Result<Endpoint, Failure> {
     let endpoint = Endpoint::from_shared(with_scheme(url)).map_err(|error| {
-        Failure::new(
-            Reason::Usage,
-            format!("--endpoint {url} is not valid ({error}); write http://HOST:PORT"),
-        )
+        Failure::usage(format!("--endpoint {url} is not valid ({error}); write http://HOST:PORT"))
     })?;
     if !endpoint.uri().path().trim_matches('/').is_empty() {
         let text = format!(
             "--endpoint {url} has a path; write http://HOST:PORT, and name the task hub with --task-hub"
         );
-        return Err(Failure::new(Reason::Usage, text));
+        return Err(Failure::usage(text));
     }
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
@@ -279,7 +285,7 @@ pub(crate) fn with_scheme(url: &str) -> String {
 
 /// Converts an error about the TLS or authentication arguments to a `Failure`.
 pub(crate) fn invalid_argument(error: anyhow::Error) -> Failure {
-    Failure::new(Reason::Usage, format!("{error:#}"))
+    Failure::usage(format!("{error:#}"))
 }
 
 /// Adds the same headers to every call as the SDKs (R1.12).
@@ -299,7 +305,7 @@ impl Headers {
                 let text = format!(
                     "the task hub name {name:?} is not valid; use letters, digits, - and _ only"
                 );
-                Failure::new(Reason::Usage, text)
+                Failure::usage(text)
             })
         });
         let authorization = args.authorization().map_err(invalid_argument)?;

@@ -172,35 +172,27 @@ async fn get(server: &ServerArgs, hub: &str, id: &str) -> anyhow::Result<()> {
     let lock_requests = details.lock.map_or(0, |lock| lock.waiting_count);
     match server.output {
         Output::Table => {
-            let mut rows = vec![
-                ("Entity", output::escape_controls(&entity.instance_id)),
-                ("Changed", output::time(entity.last_modified_time.map(Time::from))),
-                ("Waiting", entity.backlog_queue_size.to_string()),
-            ];
-            rows.extend(details.waiting_reason.map(|it| ("Reason", output::escape_controls(&it))));
-            rows.extend(
-                delayed.map(|due| ("Delayed signals", format!("until {}", output::time(due)))),
-            );
-            let mut text = |name, value: &Option<durahub_proto::Text>| {
-                rows.extend(
-                    value.iter().map(|value| (name, output::escape_controls(value.as_str()))),
-                );
-            };
-            text("Locked by", &entity.locked_by);
-            text("State", &entity.serialized_state);
-            rows.extend((lock_requests > 0).then(|| ("Lock requests", lock_requests.to_string())));
-            rows.extend(details.failed_signals.map(|failed| {
-                let text = format!(
+            let failed_signals = details.failed_signals.map(|failed| {
+                format!(
                     "{}; the last was {} at {}: {}: {}",
                     failed.count,
                     failed.operation,
                     output::time(failed.last_at),
                     failed.error_type,
                     failed.error_message.unwrap_or_default()
-                );
-                ("Failed signals", output::escape_controls(&text))
-            }));
-            output::print(&output::pairs(&rows))
+                )
+            });
+            output::print(&output::facts([
+                ("Entity", Some(entity.instance_id)),
+                ("Changed", Some(output::time(entity.last_modified_time.map(Time::from)))),
+                ("Waiting", Some(entity.backlog_queue_size.to_string())),
+                ("Reason", details.waiting_reason),
+                ("Delayed signals", delayed.map(|due| format!("until {}", output::time(due)))),
+                ("Locked by", entity.locked_by.map(String::from)),
+                ("State", entity.serialized_state.map(String::from)),
+                ("Lock requests", (lock_requests > 0).then(|| lock_requests.to_string())),
+                ("Failed signals", failed_signals),
+            ]))
         }
         Output::Json => {
             let mut json = entity_json(&entity);
@@ -223,13 +215,8 @@ async fn signal(
     let id = request.instance_id.clone();
     let mut rpc = server.connect_to_hub(hub).await?;
     rpc.signal_entity(request).await.map_err(Failure::from)?;
-    match server.output {
-        Output::Table => {
-            let id = output::escape_controls(&id);
-            output::print(&format!("{id}: the server has stored the signal\n"))
-        }
-        Output::Json => output::print_json(&json!({ "entityId": id })),
-    }
+    let text = format!("{}: the server has stored the signal\n", output::escape_controls(&id));
+    server.output.print(&text, &json!({ "entityId": id }))
 }
 
 async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> anyhow::Result<()> {
@@ -247,18 +234,15 @@ async fn delete(server: &ServerArgs, hub: &str, id: String, waiting: bool) -> an
     if has_operations {
         output::note("operations still wait, and can create a new state; --waiting ends them");
     }
-    if server.output == Output::Json {
-        return output::print_json(
-            &json!({ "entityId": id, "hadState": had_state, "endedOperations": ended_operations }),
-        );
-    }
     let state = if had_state { "the state was deleted" } else { "it had no state" };
     let operations = match ended_operations {
         0 => String::new(),
         1 => "; 1 operation was ended".to_owned(),
         count => format!("; {count} operations were ended"),
     };
-    output::print(&format!("{}: {state}{operations}\n", output::escape_controls(&id)))
+    let json =
+        json!({ "entityId": id, "hadState": had_state, "endedOperations": ended_operations });
+    server.output.print(&format!("{}: {state}{operations}\n", output::escape_controls(&id)), &json)
 }
 
 fn entity_json(entity: &wire::EntityMetadata) -> Value {

@@ -76,6 +76,10 @@ impl Failure {
         Failure { reason, error_reason, code: None, message: message.into() }
     }
 
+    pub fn usage(message: impl Into<String>) -> Failure {
+        Failure::new(Reason::Usage, message)
+    }
+
     /// Replaces the general reason of the exit code.
     pub(crate) fn because(self, error_reason: impl Into<Option<ErrorReason>>) -> Failure {
         Failure { error_reason: error_reason.into(), ..self }

@@ -190,24 +190,19 @@ impl FromArgMatches for SettingArgs {
 
 /// Runs a command and prints its output.
 pub async fn run(args: HubArgs) -> anyhow::Result<()> {
-    let flag = &args.flag;
+    let (server, flag) = (&args.server, &args.flag);
     match args.command {
-        HubCommand::Init { name } => {
-            hub_file::init(&args.server, &flag.select_or_default(&args.server, name)?)
-        }
-        HubCommand::Apply(file) => hub_file::apply(&args.server, flag, file).await,
-        HubCommand::Diff(file) => hub_file::diff(&args.server, flag, file).await,
-        HubCommand::Export { name } => {
-            hub_file::export(&args.server, &flag.select(&args.server, name)?).await
-        }
-        HubCommand::Health(health) => hub_health::run(&args.server, flag, health).await,
-        HubCommand::Resend(resend) => resend::run(&args.server, flag, resend).await,
+        HubCommand::Init { name } => hub_file::init(server, &flag.select_or_default(server, name)?),
+        HubCommand::Apply(file) => hub_file::apply(server, flag, file).await,
+        HubCommand::Diff(file) => hub_file::diff(server, flag, file).await,
+        HubCommand::Export { name } => hub_file::export(server, &flag.select(server, name)?).await,
+        HubCommand::Health(health) => hub_health::run(server, flag, health).await,
+        HubCommand::Resend(resend) => resend::run(server, flag, resend).await,
         HubCommand::Schema => output::print(&format!("{:#}\n", json_schema())),
         HubCommand::Create { name, recreate, yes } => {
-            let name =
-                if recreate { flag.explicit(name) } else { flag.select(&args.server, name) }?;
+            let name = if recreate { flag.explicit(name) } else { flag.select(server, name) }?;
             require_yes(!recreate || yes, &name)?;
-            let hubs = list_hubs(&args.server).await?;
+            let hubs = list_hubs(server).await?;
             let existed = hubs.iter().any(|hub| hub.name == name);
             if let Some(other) =
                 hubs.iter().find(|hub| !existed && hub.name.eq_ignore_ascii_case(&name))
@@ -218,46 +213,46 @@ pub async fn run(args: HubArgs) -> anyhow::Result<()> {
                 ));
             }
             let request = wire::CreateTaskHubRequest { recreate_if_exists: recreate };
-            let mut rpc = args.server.connect_to_hub(&name).await?;
+            let mut rpc = server.connect_to_hub(&name).await?;
             rpc.create_task_hub(request).await.map_err(Failure::from)?;
             let result = match (existed, recreate) {
                 (true, true) => "deleted and created again",
-                (true, false) => unchanged(&args.server, &name, "already exists")?,
+                (true, false) => unchanged(server, &name, "already exists")?,
                 (false, _) => "created",
             };
-            print_done(args.server.output, &name, result)
+            print_done(server.output, &name, result)
         }
         HubCommand::Delete { name, yes } => {
             let name = flag.explicit(name)?;
             require_yes(yes, &name)?;
-            let existed = exists(&args.server, &name).await?;
-            let mut rpc = args.server.connect_to_hub(&name).await?;
+            let existed = list_hubs(server).await?.iter().any(|hub| hub.name == name);
+            let mut rpc = server.connect_to_hub(&name).await?;
             rpc.delete_task_hub(wire::DeleteTaskHubRequest {}).await.map_err(Failure::from)?;
             let result = match existed {
                 true => "deleted; the server removes its data in the background",
-                false => unchanged(&args.server, &name, "does not exist")
+                false => unchanged(server, &name, "does not exist")
                     .map_err(|it| it.because(ErrorReason::HubNotFound))?,
             };
-            print_done(args.server.output, &name, result)
+            print_done(server.output, &name, result)
         }
-        HubCommand::Rule(rule) => rule::run(&args.server, flag, rule).await,
-        HubCommand::Limit(limit) => limit::run(&args.server, flag, limit).await,
+        HubCommand::Rule(rule) => rule::run(server, flag, rule).await,
+        HubCommand::Limit(limit) => limit::run(server, flag, limit).await,
         HubCommand::Freeze { name } => {
-            let name = flag.select(&args.server, name)?;
-            let hub = args.server.rest(&["hubs", &name]).await?;
+            let name = flag.select(server, name)?;
+            let hub = server.rest(&["hubs", &name]).await?;
             freeze::set(&hub, true).await?;
             freeze::wait_for_workers(&hub, &name).await?;
-            print_done(args.server.output, &name, "is frozen, and no work runs")
+            print_done(server.output, &name, "is frozen, and no work runs")
         }
         HubCommand::Unfreeze { name } => {
-            let name = flag.select(&args.server, name)?;
-            freeze::set(&args.server.rest(&["hubs", &name]).await?, false).await?;
-            print_done(args.server.output, &name, "continues")
+            let name = flag.select(server, name)?;
+            freeze::set(&server.rest(&["hubs", &name]).await?, false).await?;
+            print_done(server.output, &name, "continues")
         }
         HubCommand::List => {
             let hubs = match &flag.task_hub {
-                Some(name) => vec![find(&args.server, name.trim()).await?],
-                None => list_hubs(&args.server).await?,
+                Some(name) => vec![find(server, name.trim()).await?],
+                None => list_hubs(server).await?,
             };
             for hub in hubs
                 .iter()
@@ -265,50 +260,41 @@ pub async fn run(args: HubArgs) -> anyhow::Result<()> {
             {
                 output::note(&format!("task hub {} is frozen", hub.name));
             }
-            print_hubs(args.server.output, &hubs)
+            print_hubs(server.output, &hubs)
         }
         HubCommand::Set { name, values: SettingArgs(values), yes } => {
-            let name = flag.select(&args.server, name)?;
+            let name = flag.select(server, name)?;
             if !values.is_empty() {
-                let rest = confirm_settings(&args.server, &name, &values, yes).await?;
+                let rest = confirm_settings(server, &name, &values, yes).await?;
                 rest.call("PATCH", &["settings"]).body(values).run().await?;
             }
-            let hub = find(&args.server, &name).await?;
-            if args.server.output == Output::Json {
+            let hub = find(server, &name).await?;
+            if server.output == Output::Json {
                 return output::print_json(&hub_json(&hub));
             }
-            output::print(&output::list(
-                ["SETTING", "VALUE"],
-                &Vec::from_iter(hub.settings),
-                |(name, it)| {
-                    [
-                        output::escape_controls(name),
-                        it.value.clone() + if it.is_default { " (default)" } else { "" },
-                    ]
-                },
-            ))
+            let settings = Vec::from_iter(hub.settings);
+            output::print(&output::list(["SETTING", "VALUE"], &settings, |(name, it)| {
+                let mark = if it.is_default { " (default)" } else { "" };
+                [output::escape_controls(name), it.value.clone() + mark]
+            }))
         }
         HubCommand::Retention { name, completed, failed, terminated, yes } => {
-            let name = flag.select(&args.server, name)?;
+            let name = flag.select(server, name)?;
             let times = [completed, failed, terminated].map(|it| Some(it?.0));
             let values = retention_values(times);
             if !values.is_empty() {
-                let rest = confirm_settings(&args.server, &name, &values, yes).await?;
+                let rest = confirm_settings(server, &name, &values, yes).await?;
                 let given =
                     ENDED.iter().zip(times).filter_map(|(status, time)| Some((status, time?)));
                 rest.call("PATCH", &["retention"]).body(BTreeMap::from_iter(given)).run().await?;
             }
-            let hub = find(&args.server, &name).await?;
-            match args.server.output {
+            let hub = find(server, &name).await?;
+            match server.output {
                 Output::Table => print_hubs(Output::Table, &[hub]),
                 Output::Json => output::print_json(&hub_json(&hub)),
             }
         }
     }
-}
-
-async fn exists(server: &ServerArgs, name: &str) -> anyhow::Result<bool> {
-    Ok(list_hubs(server).await?.iter().any(|hub| hub.name == name))
 }
 
 /// Returns an error if the user did not confirm that the command deletes data.
@@ -318,7 +304,7 @@ fn require_yes(confirmed: bool, name: &str) -> Result<(), Failure> {
     }
     let text =
         format!("this command deletes all data of the task hub {name}; add --yes to confirm");
-    Err(Failure::new(Reason::Usage, text))
+    Err(Failure::usage(text))
 }
 
 /// Fails without `--idempotent`. Otherwise returns `state`.
@@ -356,10 +342,7 @@ pub(crate) async fn similar_name(server: &ServerArgs, name: &str) -> Option<Stri
 }
 
 fn print_done(output: Output, name: &str, result: &str) -> anyhow::Result<()> {
-    match output {
-        Output::Table => output::print(&format!("task hub {name} {result}\n")),
-        Output::Json => output::print_json(&json!({ "name": name })),
-    }
+    output.print(&format!("task hub {name} {result}\n"), &json!({ "name": name }))
 }
 
 /// Parses the value of `--completed`, `--failed` or `--terminated`.

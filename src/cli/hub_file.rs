@@ -96,8 +96,7 @@ impl Input {
 const ADVISED_FILE: &str = include_str!("hub_init.toml");
 
 pub(crate) fn init(server: &ServerArgs, task_hub: &str) -> anyhow::Result<()> {
-    check_hub_name(task_hub)
-        .map_err(|remedy| Failure::new(Reason::Usage, format!("task hub: {remedy}")))?;
+    check_hub_name(task_hub).map_err(|remedy| Failure::usage(format!("task hub: {remedy}")))?;
     print_file(server.output, &ADVISED_FILE.replace("\"default\"", &format!("\"{task_hub}\"")))
 }
 
@@ -171,10 +170,10 @@ fn read_text(path: &Path) -> Result<String, String> {
 
 fn invalid(path: &Path, problems: &str) -> Failure {
     let problems = problems.replace('\n', "\n  ");
-    Failure::new(
-        Reason::Usage,
-        format!("{} cannot be applied, and nothing has changed:\n  {problems}", path.display()),
-    )
+    Failure::usage(format!(
+        "{} cannot be applied, and nothing has changed:\n  {problems}",
+        path.display()
+    ))
 }
 
 /// Whether a starting cluster or a rolling upgrade can cause this error. A broken connection has no reason of its own.

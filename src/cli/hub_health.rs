@@ -107,23 +107,16 @@ fn notes(health: &NameHealth) -> String {
     if health.is_paused {
         text += &format!("{name} is paused\n");
     }
-    if !health.causes.is_empty() {
-        text += "\n";
-        text += &output::list(
-            ["COUNT", "FIRST", "LAST", "LAST INSTANCE", "ERROR"],
-            &health.causes,
-            |it| {
-                [
-                    it.count.to_string(),
-                    output::time(it.first_at),
-                    output::time(it.last.at),
-                    output::escape_controls(&it.last.instance_id),
-                    output::escape_controls(&error_text(&it.last)),
-                ]
-            },
-        );
-    }
-    text
+    let head = ["COUNT", "FIRST", "LAST", "LAST INSTANCE", "ERROR"];
+    text + &output::further_list(head, &health.causes, |it| {
+        [
+            it.count.to_string(),
+            output::time(it.first_at),
+            output::time(it.last.at),
+            output::escape_controls(&it.last.instance_id),
+            output::escape_controls(&error_text(&it.last)),
+        ]
+    })
 }
 
 fn error_text(error: &RunError) -> String {

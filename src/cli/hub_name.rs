@@ -6,7 +6,7 @@
 use clap::Args;
 
 use super::connect::{HUB_VARIABLE, ServerArgs};
-use super::failure::{Failure, Reason};
+use super::failure::Failure;
 use super::output;
 
 #[derive(Args, Debug)]
@@ -22,13 +22,13 @@ impl HubFlag {
     /// Returns the task hub that the command itself names.
     pub(crate) fn explicit(&self, argument: Option<String>) -> Result<String, Failure> {
         match (argument, self.task_hub.as_deref().map(str::trim)) {
-            (Some(name), Some(other)) if name != other => Err(usage(format!(
+            (Some(name), Some(other)) if name != other => Err(Failure::usage(format!(
                 "the command names the task hubs {name} and {other}; remove one"
             ))),
             (Some(name), _) => Ok(name),
             (None, Some(name)) if !name.is_empty() => Ok(name.to_owned()),
             (None, _) => {
-                Err(usage("the name of the task hub is missing; add --task-hub NAME".to_owned()))
+                Err(Failure::usage("the name of the task hub is missing; add --task-hub NAME"))
             }
         }
     }
@@ -73,7 +73,7 @@ impl HubFlag {
         };
         // A user whose shell is set up for staging must not change production. Each new server prints TaskHub=default.
         match variable().or_else(|| server.task_hub_of_endpoint().filter(|it| it != "default")) {
-            Some(other) if other != name => Err(usage(format!(
+            Some(other) if other != name => Err(Failure::usage(format!(
                 "the file names the task hub {name}, but {HUB_VARIABLE} or the connection string names {other}; \
                  choose one with --task-hub"
             ))),
@@ -84,8 +84,4 @@ impl HubFlag {
 
 fn variable() -> Option<String> {
     Some(std::env::var(HUB_VARIABLE).ok()?.trim().to_owned()).filter(|it| !it.is_empty())
-}
-
-fn usage(text: String) -> Failure {
-    Failure::new(Reason::Usage, text)
 }

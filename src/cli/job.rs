@@ -127,8 +127,7 @@ impl CreateArgs {
         let filter = filter_text(&self.words);
         // A script with an unset variable must not select everything.
         if !self.all && words(&clean(&filter)).is_empty() {
-            return Err(Failure::new(
-                Reason::Usage,
+            return Err(Failure::usage(
                 "the filter is empty; to select all instances of the task hub, use --all",
             )
             .into());
@@ -156,7 +155,7 @@ fn check_option(action: Action, option: &str) -> Result<(), Failure> {
     }
     let text =
         format!("--{option} has no effect on {}; it is for {}", action.name(), owners.join(", "));
-    Err(Failure::new(Reason::Usage, text))
+    Err(Failure::usage(text))
 }
 
 /// Runs a command and prints its output.
@@ -340,12 +339,9 @@ fn progress(job: &Job) -> String {
 }
 
 fn skipped(instances: &[Skipped]) -> String {
-    if instances.is_empty() {
-        return String::new();
-    }
     let row =
         |it: &Skipped| [&it.instance_id, &it.reason].map(|text| output::escape_controls(text));
-    format!("\n{}", output::list(["SKIPPED", "REASON"], instances, row))
+    output::further_list(["SKIPPED", "REASON"], instances, row)
 }
 
 fn dry_run_text(found: &DryRun) -> String {

@@ -4,7 +4,7 @@
 //! [`values`] reads their flags, [`connect`] opens connections, [`rest`] sends requests, [`confirm`] asks before large changes,
 //! [`failure`] defines the exit codes, and [`output`] formats the responses.
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 
 pub mod backup;

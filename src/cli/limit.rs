@@ -155,25 +155,17 @@ pub(crate) async fn run(
 
 fn once_table<'a>(limits: impl Iterator<Item = &'a own::Limit>) -> String {
     let rules: Vec<_> = limits.filter_map(|it| Some((&it.name, it.once?))).collect();
-    if rules.is_empty() {
-        return String::new();
-    }
-    let table = output::list(["ORCHESTRATION", "ONCE"], &rules, |(name, is_once)| {
+    output::further_list(["ORCHESTRATION", "ONCE"], &rules, |(name, is_once)| {
         [output::escape_controls(name), if *is_once { "yes" } else { "no" }.to_owned()]
-    });
-    format!("\n{table}")
+    })
 }
 
 /// The rules for retries have a table of their own, because their errors can be long texts.
 fn retry_table<'a>(limits: impl Iterator<Item = &'a own::Limit>) -> String {
     let rules: Vec<_> = limits.filter(|it| it.has_retry_option()).collect();
-    if rules.is_empty() {
-        return String::new();
-    }
-    let table = output::list(["ACTIVITY", "RETRY FOR", "RETRY EXCEPT"], &rules, |limit| {
+    output::further_list(["ACTIVITY", "RETRY FOR", "RETRY EXCEPT"], &rules, |limit| {
         let time = limit.retry_for_milliseconds.map(retry_time_text);
         [Some(limit.name.clone()), time, list_text(&limit.retry_except)]
             .map(|cell| output::escape_controls(cell.as_deref().unwrap_or("-")))
-    });
-    format!("\n{table}")
+    })
 }

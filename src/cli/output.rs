@@ -55,6 +55,15 @@ pub(crate) fn list<T, const COLUMNS: usize>(
     table(&head.chain(items.iter().map(row)).collect::<Vec<_>>())
 }
 
+/// A [`list`] that follows other output, after an empty line. Empty if there are no items.
+pub(crate) fn further_list<T, const COLUMNS: usize>(
+    head: [&str; COLUMNS],
+    items: &[T],
+    row: impl Fn(&T) -> [String; COLUMNS],
+) -> String {
+    if items.is_empty() { String::new() } else { format!("\n{}", list(head, items, row)) }
+}
+
 /// Formats rows as a table with aligned columns.
 pub(crate) fn table(rows: &[impl AsRef<[String]>]) -> String {
     let columns = rows.first().map_or(0, |row| row.as_ref().len());
@@ -79,6 +88,12 @@ pub(crate) fn table(rows: &[impl AsRef<[String]>]) -> String {
 pub fn pairs(pairs: &[(&str, String)]) -> String {
     let rows = pairs.iter().map(|(name, value)| [(*name).to_owned(), value.clone()]);
     table(&rows.collect::<Vec<_>>())
+}
+
+/// Like [`pairs`], but escapes the values, and omits the names that have none.
+pub(crate) fn facts<'a>(rows: impl IntoIterator<Item = (&'a str, Option<String>)>) -> String {
+    let rows = rows.into_iter().filter_map(|(name, text)| Some((name, escape_controls(&text?))));
+    pairs(&Vec::from_iter(rows))
 }
 
 /// Formats a number of instances. One that is not exact is a lower bound.

@@ -4,7 +4,7 @@ use clap::Args;
 use durahub_api::changes::ResentActivities;
 use serde_json::json;
 
-use super::connect::{Output, ServerArgs};
+use super::connect::ServerArgs;
 use super::failure::{Failure, Reason};
 use super::hub_name::HubFlag;
 use super::output;
@@ -34,9 +34,6 @@ pub(crate) async fn run(
         );
         Failure::new(Reason::Unchanged, text).unless(server.idempotent)?;
     }
-    match server.output {
-        Output::Json => output::print_json(&json!({ "count": count })),
-        Output::Table if count == 1 => output::print("1 activity runs again now\n"),
-        Output::Table => output::print(&format!("{count} activities run again now\n")),
-    }
+    let subject = if count == 1 { "activity runs" } else { "activities run" };
+    server.output.print(&format!("{count} {subject} again now\n"), &json!({ "count": count }))
 }

@@ -9,7 +9,7 @@ use durahub_proto::own::WorkKind;
 use tonic::Code;
 
 use super::connect::{Output, ServerArgs};
-use super::failure::{Failure, Reason};
+use super::failure::Failure;
 use super::hub_file::changes_text;
 use super::hub_name::HubFlag;
 use super::rest::RestCall;
@@ -190,7 +190,7 @@ async fn change(
 
 async fn report_of(call: RestCall) -> Result<Report, Failure> {
     call.read().await.map_err(|failure| match failure.code {
-        Some(Code::InvalidArgument) => Failure::new(Reason::Usage, failure.to_string()),
+        Some(Code::InvalidArgument) => Failure::usage(failure.to_string()),
         _ => failure,
     })
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use clap::Args;
-use durahub_cluster::admin::AdminClient;
 use durahub_cluster::admin::messages::{NodeState, NodeStatus, StatusResponse};
 
 use super::client_args::ClientArgs;
@@ -62,12 +61,7 @@ pub(crate) async fn run(
 /// Requests the status from a node. Fails if the node does not know the current members.
 async fn current_status(url: &str, dial: &ClientArgs) -> anyhow::Result<StatusResponse> {
     let unreachable = |text: &str| Failure::new(Reason::Unreachable, format!("{url} {text}"));
-    let request = async {
-        let channel = connect::channel(url, dial).await?;
-        let authorization = dial.authorization().map_err(connect::invalid_argument)?;
-        let mut client = AdminClient::new(channel, authorization);
-        anyhow::Ok(client.status().await?)
-    };
+    let request = async { anyhow::Ok(connect::admin_client(url, dial).await?.status().await?) };
     let response = tokio::time::timeout(STATUS_TIMEOUT, Box::pin(request)).await;
     let status = response.map_err(|_| unreachable("does not answer"))??;
     if status.outdated || is_removed(&status, status.node) {

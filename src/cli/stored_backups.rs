@@ -84,18 +84,15 @@ pub(crate) async fn list(location: &Location, format: Output) -> anyhow::Result<
             [text("backup"), text("state"), number("bytes", output::size), partitions, encrypted]
         },
     ))?;
-    if periods.is_empty() {
-        return Ok(());
-    }
-    let table = output::list(["CHAIN", "RESTORABLE FROM", "UNTIL", "SIZE"], &periods, |period| {
+    let head = ["CHAIN", "RESTORABLE FROM", "UNTIL", "SIZE"];
+    print(&output::further_list(head, &periods, |period| {
         [
             output::escape_controls(&period.chain.directory.to_string()),
             format_millis(period.first_millis),
             format_millis(period.last_millis),
             output::size(period.bytes()),
         ]
-    });
-    print(&format!("\n{table}"))
+    }))
 }
 
 /// Describes a backup, and the period of the continuous backup in which it lies.

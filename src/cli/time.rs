@@ -7,7 +7,7 @@ use durahub_api::model::{AdvanceTime, AdvancedTime};
 use durahub_base::input::duration;
 use serde_json::json;
 
-use super::connect::{Output, ServerArgs};
+use super::connect::ServerArgs;
 use super::failure::EXIT_CODES;
 use super::output;
 
@@ -46,8 +46,6 @@ pub async fn run(args: TimeArgs) -> anyhow::Result<()> {
          wait for that work before you move the clock; a held instance counts as such work",
     );
     warning.inspect(|warning| output::note(warning));
-    match args.server.output {
-        Output::Table => output::print(&format!("the server's time is {now}\n")),
-        Output::Json => output::print_json(&json!({ "now": now, "warning": warning })),
-    }
+    let json = json!({ "now": now, "warning": warning });
+    args.server.output.print(&format!("the server's time is {now}\n"), &json)
 }

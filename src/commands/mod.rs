@@ -26,7 +26,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use durahub_base::auth;
 use durahub_base::input::age_key;
 use durahub_base::platform;
-use durahub_base::telemetry::logs::{self, LineFormat};
+use durahub_base::telemetry::logs;
 use durahub_base::telemetry::{FAST_BUILD_COMMAND, IS_SLOW_BUILD};
 use durahub_cli::output::{self, print};
 use durahub_cli::{
@@ -39,7 +39,6 @@ use durahub_cluster::config::EXPELLED_EXIT_CODE;
 use crate::config::{Config, ConfigErrors, Flags, UnlistedFlags};
 use crate::node;
 use crate::node::panics;
-use crate::node::shutdown::Signals;
 use bench::BenchArgs;
 
 /// Minimum number of threads of the async runtime. With fewer threads, a task that blocks for a moment could stop all
@@ -307,20 +306,19 @@ fn serve(flags: Flags) -> anyhow::Result<()> {
     let file = Config::file(&flags, |name| std::env::var(name).ok());
     let source = node::ConfigSource::new(file, move || load(&flags)?.with_checked_ports());
     let config = source.load()?;
-    let style = if config.log_format.is_text() { LineFormat::Text } else { LineFormat::Json };
-    logs::start(&config.log_level, style)?;
+    logs::start(&config.log_level, config.log_format)?;
     if config.exit_when_input_closes {
         node::shutdown::exit_when_input_closes();
     }
     runtime()?.block_on(async {
-        let signals = Signals::listen().context("listen for signals")?;
+        let first_signal = node::shutdown::first_signal()?;
         let drain_timeout = config.limits.drain_timeout;
         // Some steps of a start do not look at the signal, so it gets a task of its own.
         let stop = tokio::spawn(async move {
-            signals.first_then_exit_on_second().await;
+            first_signal.await;
             node::shutdown::exit_if_stop_hangs(drain_timeout);
         });
-        Box::pin(node::run(config, source, async { drop(stop.await) })).await
+        Box::pin(node::run(node::Purpose::Server, config, source, async { drop(stop.await) })).await
     })
 }
 
@@ -329,7 +327,7 @@ fn new_token(name: &str, grants: &[String]) -> anyhow::Result<String> {
         let text = format!(
             "--grants: {invalid:?} is not a grant; write ROLE@HUB, such as worker@orders or admin@*"
         );
-        return Err(failure::Failure::new(failure::Reason::Usage, text).into());
+        return Err(failure::Failure::usage(text).into());
     }
     let (token, sha256) = auth::new_token()
         .map_err(|_| anyhow!("the operating system returned no random numbers for the token"))?;

@@ -6,7 +6,7 @@ use clap::Args;
 use durahub_backup::{format_millis, format_time};
 use durahub_base::clock;
 use durahub_cli::backup::{LOCATIONS, parse_location};
-use durahub_cli::failure::{Failure, Reason};
+use durahub_cli::failure::Failure;
 use durahub_cli::output::{self, print};
 use durahub_cli::stored_backups::describe;
 use durahub_cli::values::parse_nanos;
@@ -47,7 +47,7 @@ pub(super) async fn run(args: &RestoreArgs, mut config: Config) -> anyhow::Resul
     if config.ephemeral || !config.join.is_empty() {
         let text = "a restore needs a node with a data directory that begins a new cluster: remove the settings \
             ephemeral and join. A node that joins gets its data from the cluster";
-        return Err(Failure::new(Reason::Usage, text).into());
+        return Err(Failure::usage(text).into());
     }
     let settings = &mut config.backup;
     settings.restore_repartition = args.repartition.unwrap_or(settings.restore_repartition);
@@ -62,7 +62,7 @@ pub(super) async fn run(args: &RestoreArgs, mut config: Config) -> anyhow::Resul
     // The setting may be left over from an earlier restore.
     if at.is_none() && config.backup.restore_at.is_some() {
         let text = "backup.restore_at applies only to backup.restore_from; name the time with --at, or remove the setting";
-        return Err(Failure::new(Reason::Usage, text).into());
+        return Err(Failure::usage(text).into());
     }
     if let Some(at) = at.filter(|at| *at > clock::now()) {
         output::note(&format!(
@@ -80,8 +80,8 @@ pub(super) async fn run(args: &RestoreArgs, mut config: Config) -> anyhow::Resul
         identity.node,
         identity.cluster
     );
-    let time = format_millis(choice.millis());
-    if choice.has_log() {
+    let time = format_millis(choice.millis);
+    if choice.log.is_some() {
         text += &format!("With the changes after this backup, the restore has reached {time}.\n");
     } else {
         text += &format!("The restore has reached {time}.\n");

@@ -36,8 +36,7 @@ pub use flags::{Flags, UnlistedFlags};
 pub(crate) use ports::PEER_CHOICES;
 pub use problems::{ConfigErrors, Problem};
 pub use settings::{
-    AuditConfig, AuthConfig, AuthMode, Config, JwtConfig, LimitsConfig, LogFormat,
-    OnNondeterminism, PeerTlsConfig, RetentionConfig, StorageConfig, TlsConfig, TracingConfig,
+    AuthConfig, AuthMode, Config, LimitsConfig, OnNondeterminism, RetentionConfig, TracingConfig,
 };
 pub use values::ByteSize;
 
@@ -59,7 +58,7 @@ impl Config {
         let file = Config::file(flags, variable).map(|path| read_file(&path, &mut problems));
 
         let (mut config, mut of_opentelemetry) = (Config::default(), Vec::new());
-        let (mut warnings, mut origin_of_attributes) = (Vec::new(), String::new());
+        let mut origin_of_attributes = String::new();
         for mut setting in config.settings() {
             let from_variable = |name: &str| {
                 Some((
@@ -121,7 +120,7 @@ impl Config {
         let of_auth = of_auth.collect::<Vec<_>>().join(", ");
         match (config.auth.modes().is_empty() && !of_auth.is_empty(), config.auth.mode.is_some()) {
             (false, _) => {}
-            (true, true) => warnings.push(format!(
+            (true, true) => config.warnings.push(format!(
                 "auth.mode is none, so all callers may do everything, and these settings have no effect: {of_auth}"
             )),
             (true, false) => problems.push(Problem {
@@ -131,7 +130,6 @@ impl Config {
                 remedy: "all callers could do everything; set it to token, jwt or certificate, or to none for an open server".to_owned(),
             }),
         }
-        config.warnings = warnings;
         for (key, remedy) in problems::conflicts(&config) {
             if problems.iter().all(|problem| problem.key != key) {
                 let mut config = config.clone();

@@ -14,7 +14,6 @@
 //! Kubernetes sets the variables `DURAHUB_PORT` and `DURAHUB_SERVICE_…` in the pods of its namespace.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,6 +21,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use durahub_base::admission::pressure::Watermark;
 use durahub_base::auth::GrantRule;
+use durahub_base::telemetry::logs::LogFormat;
 use durahub_base::tls::PlaintextPolicy;
 use rustls_pki_types::ServerName;
 
@@ -499,28 +499,6 @@ settings! {
         resource_attributes: BTreeMap<String, String> = BTreeMap::new(),
             pairs("ATTRIBUTES", "a list of KEY=VALUE with different keys, or empty", |it| !it.contains_key("")),
             also: Some("OTEL_RESOURCE_ATTRIBUTES");
-    }
-}
-
-/// Format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum LogFormat {
-    /// Text when standard error is a terminal, otherwise JSON.
-    Auto,
-    /// One readable line for each event.
-    Text,
-    /// One JSON object for each event.
-    Json,
-}
-
-impl LogFormat {
-    /// Whether the log consists of lines for people.
-    pub fn is_text(self) -> bool {
-        match self {
-            LogFormat::Auto => std::io::stderr().is_terminal(),
-            LogFormat::Text => true,
-            LogFormat::Json => false,
-        }
     }
 }
 

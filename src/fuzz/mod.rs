@@ -24,7 +24,7 @@ pub use fuzz::snapshots;
 use crate::config::{Config, Flags};
 use durahub_api::instances::filter as language;
 use durahub_backup::{Choice, Location, RestoreOptions, StoredBackup};
-use durahub_base::auth::jwt::{self, KeySet};
+use durahub_base::auth::jwt::{self, Expiry, KeySet};
 use durahub_base::auth::roles::GrantRule;
 use durahub_base::auth::{JwtSettings, KeySource, signatures, tokens as token_file};
 use durahub_base::telemetry::spans::SpanParent;
@@ -92,14 +92,15 @@ pub fn tokens(input: &[u8]) {
     let public = URL_SAFE_NO_PAD.encode(key.public_key());
     let keys = format!(r#"{{"keys": [{{"kty": "OKP", "crv": "Ed25519", "x": "{public}"}}]}}"#);
     let keys = KeySet::parse(keys.as_bytes()).expect("a valid key set");
-    assert!(jwt::check(&text, &keys, &settings).is_err(), "a token without a signature is valid");
+    let checked = jwt::check(&text, &keys, &settings, Expiry::Checked);
+    assert!(checked.is_err(), "a token without a signature is valid");
 
     // The lines are the header and the claims of a token with a correct signature, and another key set.
     if let [header, claims, other_keys @ ..] = &text.lines().collect::<Vec<_>>()[..] {
         let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes())));
         for keys in KeySet::parse(other_keys.concat().as_bytes()).iter().chain([&keys]) {
-            let _ = jwt::check(&token, keys, &settings);
+            let _ = jwt::check(&token, keys, &settings, Expiry::Checked);
         }
     }
     token_file::read(&directory_with(&[("tokens", input)]).path().join("tokens"), &mut Vec::new());

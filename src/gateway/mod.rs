@@ -38,7 +38,7 @@ use durahub_base::admission::throttle::RequestReservation;
 use durahub_base::auth::DEFAULT_HUB;
 use durahub_engine::HubId;
 use durahub_engine::command::RequestKey;
-use durahub_proto::{CALL_KEY_HEADER, KEY_HEADER, KEY_SECONDS_HEADER, RECEIVE_BYTES_HEADER};
+use durahub_proto::{CALL_KEY_HEADER, KEY_SECONDS_HEADER, RECEIVE_BYTES_HEADER};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -101,11 +101,7 @@ fn call_key(
     Ok(key.map(|key| api.call_key(key, kind, request.get_ref())))
 }
 
-/// Returns the idempotency key in the headers of a call (R10.9).
-fn idempotency_key(headers: &MetadataMap) -> Result<Option<IdempotencyKey>, Status> {
-    key_in(headers, KEY_HEADER)
-}
-
+/// Returns the idempotency key in the header `name` (R10.9).
 fn key_in(headers: &MetadataMap, name: &str) -> Result<Option<IdempotencyKey>, Status> {
     let Some(key) = headers.get(name) else { return Ok(None) };
     let mut key = IdempotencyKey::new(key.as_bytes())?;

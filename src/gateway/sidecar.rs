@@ -4,7 +4,7 @@
 use durahub_api::{Api, WaitCondition, WorkKind, call_spans};
 use durahub_base::auth::AuditSubject;
 use durahub_proto::wire::task_hub_sidecar_service_server::TaskHubSidecarService;
-use durahub_proto::{ErrorReason, wire};
+use durahub_proto::{ErrorReason, KEY_HEADER, wire};
 use futures::StreamExt as _;
 use futures::stream::Empty;
 use tonic::metadata::MetadataMap;
@@ -12,9 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::completions::sdk_habits;
 use super::encoded_streams::Messages;
-use super::{
-    RpcResult, call_key, empty_response, hub_name, idempotency_key, open_call, resolve_hub,
-};
+use super::{RpcResult, call_key, empty_response, hub_name, key_in, open_call, resolve_hub};
 
 /// Implements `TaskHubSidecarService`, the gRPC service of the SDKs.
 pub(super) struct SidecarService(pub(super) Api);
@@ -119,7 +117,7 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::RaiseEventRequest>,
     ) -> RpcResult<wire::RaiseEventResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        match idempotency_key(request.metadata())? {
+        match key_in(request.metadata(), KEY_HEADER)? {
             Some(key) => Box::pin(self.0.raise_once(hub, request.into_inner(), key)).await,
             None => self.0.raise(hub, request.into_inner()).await,
         }
@@ -198,10 +196,8 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::AbandonActivityTaskRequest>,
     ) -> RpcResult<wire::AbandonActivityTaskResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0
-            .abandon(hub, WorkKind::Activity, &request.get_ref().completion_token)
-            .await
-            .map(empty_response)
+        let token = &request.get_ref().completion_token;
+        self.0.abandon(hub, WorkKind::Activity, token).await.map(empty_response)
     }
 
     async fn abandon_task_orchestrator_work_item(
@@ -209,10 +205,8 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::AbandonOrchestrationTaskRequest>,
     ) -> RpcResult<wire::AbandonOrchestrationTaskResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0
-            .abandon(hub, WorkKind::Turn, &request.get_ref().completion_token)
-            .await
-            .map(empty_response)
+        let token = &request.get_ref().completion_token;
+        self.0.abandon(hub, WorkKind::Turn, token).await.map(empty_response)
     }
 
     async fn abandon_task_entity_work_item(
@@ -220,10 +214,8 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::AbandonEntityTaskRequest>,
     ) -> RpcResult<wire::AbandonEntityTaskResponse> {
         let hub = resolve_hub(&self.0, request.metadata()).await?;
-        self.0
-            .abandon(hub, WorkKind::Entity, &request.get_ref().completion_token)
-            .await
-            .map(empty_response)
+        let token = &request.get_ref().completion_token;
+        self.0.abandon(hub, WorkKind::Entity, token).await.map(empty_response)
     }
 
     async fn complete_entity_task(
@@ -287,7 +279,7 @@ impl TaskHubSidecarService for SidecarService {
         request: Request<wire::CreateTaskHubRequest>,
     ) -> RpcResult<wire::CreateTaskHubResponse> {
         let name = hub_name(request.metadata())?;
-        self.0.create_task_hub(name, request.get_ref()).await.map(empty_response)
+        self.0.create_task_hub(name, request.get_ref().recreate_if_exists).await.map(empty_response)
     }
 
     async fn delete_task_hub(

@@ -16,7 +16,7 @@
 //! The port answers from the start of the node until the end of the drain. It closes connections that do not send the
 //! headers of a request in time.
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 // The futures of calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]
@@ -110,6 +110,12 @@ pub struct HttpState {
     pub throttle: Throttle,
     /// Empty while the node starts.
     pub backend: OnceLock<Arc<Backend>>,
+}
+
+impl HttpState {
+    fn links(&self) -> dashboard::Links {
+        dashboard::Links::new(self.settings.base_path())
+    }
 }
 
 /// Access to the data of a started node.

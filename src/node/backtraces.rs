@@ -30,7 +30,7 @@ pub fn program_addresses(backtrace: &Backtrace) -> String {
     addresses.collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the memory range to which the file of this program is mapped.
+/// Returns the memory range to which the file of this binary is mapped.
 fn program_range() -> Option<Range<u64>> {
     let file = fs::read_link("/proc/self/exe").ok()?;
     let maps = fs::read_to_string("/proc/self/maps").ok()?;

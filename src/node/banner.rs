@@ -81,8 +81,7 @@ impl Banner<'_> {
         text += &format!("  Explore     {program} demo\n");
         text += &format!("  Measure     {program} bench sequence{endpoint}{ca}{token}\n");
         text += "  Learn       README.md has a first program for this server\n\n";
-        let warnings = self.warning().into_iter();
-        for warning in warnings.chain(self.security.certificate_warning().map(str::to_owned)) {
+        for warning in self.warnings() {
             text += &format!("  WARNING     {warning}\n\n");
         }
         text
@@ -97,10 +96,13 @@ impl Banner<'_> {
         format!("Endpoint={endpoint};TaskHub={hub}{authentication}")
     }
 
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.warning().into_iter().chain(self.security.certificate_warning().map(str::to_owned))
+    }
+
     /// Warns about ports that other machines can reach without authentication. If there are no such ports, the function
     /// warns about ports that other machines can reach without TLS. Returns `None` if all ports are protected or local.
-    #[must_use]
-    pub fn warning(&self) -> Option<String> {
+    fn warning(&self) -> Option<String> {
         let PortSecurity { auth, grpc_tls, http_tls, peer_tls, is_peer_port_closed, .. } =
             self.security;
         let is_peer_port_safe = peer_tls || is_peer_port_closed;
@@ -131,8 +133,7 @@ impl Banner<'_> {
 impl PortSecurity {
     /// Warns that every program with a certificate from the configured authority can join the cluster as a node.
     /// Returns `None` if there is no mutual TLS, or if `peer_tls.name` is set.
-    #[must_use]
-    pub fn certificate_warning(&self) -> Option<&'static str> {
+    fn certificate_warning(&self) -> Option<&'static str> {
         (self.peer_tls && !self.peer_name).then_some(
             "every program with a certificate from the authority in peer_tls.ca_file may join this cluster as a node: \
              use an authority that signs only the certificates of nodes, or set peer_tls.name to a name that only \

@@ -43,7 +43,7 @@ use self::settings::cluster_settings;
 use self::task_hubs::TaskHubs;
 use crate::config::{Config, ConfigErrors};
 
-/// The commit from which this program was built. Empty if the build did not know it.
+/// The commit from which this binary was built. Empty if the build did not know it.
 pub(crate) const COMMIT: &str = env!("BUILD_COMMIT");
 
 /// Pause between two checks whether all workers are done, and between two attempts to create a task hub.
@@ -104,25 +104,17 @@ fn open_backup_location(config: &Config) -> anyhow::Result<Option<Location>> {
     config.backup.to.as_deref().map(Location::parse).transpose().context("backup.to")
 }
 
-/// Runs a node. When the future `shutdown` ends, the node drains and stops.
-///
-/// # Errors
-/// If the node cannot start, or if the gRPC server fails.
-pub async fn run(
-    config: Config,
-    source: ConfigSource,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> anyhow::Result<()> {
-    run_for(Purpose::Server, config, source, shutdown).await
-}
-
 pub(crate) enum Purpose {
     Server,
     /// The node sends its gRPC and HTTP addresses instead of printing a banner, and its dashboard says that it is a demo.
     Demo(oneshot::Sender<(SocketAddr, SocketAddr)>),
 }
 
-pub(crate) async fn run_for(
+/// Runs a node. When the future `shutdown` ends, the node drains and stops.
+///
+/// # Errors
+/// If the node cannot start, or if the gRPC server fails.
+pub(crate) async fn run(
     purpose: Purpose,
     config: Config,
     source: ConfigSource,

@@ -26,10 +26,10 @@ pub(crate) async fn find_backup(
     {
         let warnings: String = choice.warnings.iter().map(|it| format!("; {it}")).collect();
         ensure!(
-            !choice.has_log(),
+            choice.log.is_none(),
             "all nodes of a cluster must use the same restore point, so name it with --at, or at a start with \
              backup.restore_at; the newest is {}{warnings}",
-            format_millis(choice.millis())
+            format_millis(choice.millis)
         );
         bail!(
             "all nodes of a cluster must restore the same backup, so name one backup instead of the location {from}; the \
@@ -85,7 +85,7 @@ pub(super) async fn restore_at_first_start(config: &Config) -> anyhow::Result<()
         Ok(choice)
     };
     let choice = restored.await.context("backup.restore_from")?;
-    let time = format_millis(choice.millis());
+    let time = format_millis(choice.millis);
     tracing::info!(backup = %choice.backup.directory, time, "restored a backup");
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! Creates the TLS configurations, the authorizer and the audit log of a node, and reloads them when their files
 //! change.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use durahub_base::auth::{
     AuditLog, AuthSettings, Authorizer, Credentials, Denial, IssuersFile, JwtSettings, KeySource,
     SessionSettings, SetupError, Unauthenticated,
@@ -64,39 +64,34 @@ impl PortTls {
     }
 }
 
-/// Error that lists the files that the node cannot use, with one sentence for each problem.
-#[derive(Debug, thiserror::Error)]
-pub(crate) struct UnusableFiles(Vec<String>);
-
-impl Display for UnusableFiles {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.as_slice() {
-            [problem] => f.write_str(problem),
-            problems => {
-                write!(f, "{} parts of the configuration cannot be used:", problems.len())?;
-                problems.iter().try_for_each(|problem| write!(f, "\n  {problem}"))
-            }
-        }
-    }
-}
-
 /// Creates the error for `problems` and for the problems that the authorizer found in its files.
-fn unusable_files(mut problems: Vec<String>, auth: Option<SetupError>) -> UnusableFiles {
+fn unusable_files(mut problems: Vec<String>, auth: Option<SetupError>) -> anyhow::Error {
     let auth_problems = auth.into_iter().flat_map(|SetupError(found)| found);
     problems
         .extend(auth_problems.map(|text| format!("cannot set up authentication (auth): {text}")));
-    UnusableFiles(problems)
+    match &problems[..] {
+        [problem] => anyhow!("{problem}"),
+        all => anyhow!(
+            "{} parts of the configuration cannot be used:\n  {}",
+            all.len(),
+            all.join("\n  ")
+        ),
+    }
 }
 
 /// Checks that the node can use all files that the configuration names. Creates no files and sends no requests. Returns
 /// the TLS configurations.
 ///
 /// # Errors
-/// [`UnusableFiles`] with every problem.
-pub(crate) fn check(config: &Config) -> Result<PortTls, UnusableFiles> {
+/// If files cannot be used. The error lists all of them.
+pub(crate) fn check(config: &Config) -> anyhow::Result<PortTls> {
     let (tls, problems) = load_tls(config);
-    let found = unusable_files(problems, Authorizer::check(&access_settings(&config.auth)).err());
-    if found.0.is_empty() { Ok(tls) } else { Err(found) }
+    let auth = Authorizer::check(&access_settings(&config.auth)).err();
+    if problems.is_empty() && auth.is_none() {
+        Ok(tls)
+    } else {
+        Err(unusable_files(problems, auth))
+    }
 }
 
 /// Reads the certificates and keys, and checks the files of the audit log and the trace exporter. Also returns the
@@ -167,7 +162,7 @@ impl Security {
         // The authorizer reads its files later, when it starts. Some of these files may be pipes, which can be read
         // only once. So the files are checked here only if another problem already prevents the start.
         if !problems.is_empty() {
-            return Err(unusable_files(problems, Authorizer::check(&settings).err()).into());
+            return Err(unusable_files(problems, Authorizer::check(&settings).err()));
         }
         let audit = match &config.audit.file {
             None => AuditLog::default(),

@@ -6,6 +6,7 @@
 use std::io;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use durahub_base::platform::StopSignals;
 use durahub_base::telemetry::logs;
 use parking_lot::Mutex;
@@ -17,32 +18,23 @@ const STOP_MARGIN: Duration = Duration::from_secs(23);
 /// What the node of this process does, for the message about a stop that has not ended.
 static STEP: Mutex<&str> = Mutex::new("starting");
 
-/// Receives the signals that ask this process to end.
-#[derive(Debug)]
-pub struct Signals(StopSignals);
-
-impl Signals {
-    /// Starts to receive signals. Before this call, a signal ends the process at once.
-    ///
-    /// # Errors
-    /// If the system refuses the signal handlers.
-    pub fn listen() -> io::Result<Signals> {
-        StopSignals::listen().map(Signals)
-    }
-
-    /// Waits for the first signal, and then starts a task that ends the process at the second signal.
-    pub async fn first_then_exit_on_second(mut self) {
-        let (signal, _) = self.0.next().await;
+/// Starts to receive the signals that ask this process to end. Before this call, a signal ends the process at once.
+///
+/// The future waits for the first signal, and then starts a task that ends the process at the second signal.
+pub(crate) fn first_signal() -> anyhow::Result<impl Future<Output = ()> + Send> {
+    let mut signals = StopSignals::listen().context("listen for signals")?;
+    Ok(async move {
+        let (signal, _) = signals.next().await;
         tracing::info!(
             signal,
             "the node stops after this signal; a second signal ends the process at once"
         );
         tokio::spawn(async move {
-            let (signal, exit_code) = self.0.next().await;
+            let (signal, exit_code) = signals.next().await;
             tracing::warn!(signal, "the process ends at once after a second signal");
             logs::exit(exit_code);
         });
-    }
+    })
 }
 
 /// Records the step of the stop that begins now.
@@ -96,9 +88,9 @@ mod tests {
             let runtime =
                 tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                let signals = Signals::listen().unwrap();
+                let first = first_signal().unwrap();
                 writeln!(std::io::stderr(), "ready").unwrap();
-                within("the first signal comes", signals.first_then_exit_on_second()).await;
+                within("the first signal comes", first).await;
                 writeln!(std::io::stderr(), "draining").unwrap();
                 tokio::time::sleep(std::time::Duration::from_secs(30)).await;
             });

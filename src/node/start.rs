@@ -313,13 +313,7 @@ fn print_banner(
         data: (!config.ephemeral).then_some(&data),
         security: security.port_security(),
     };
-    for warning in config.unused.iter().chain(&config.warnings) {
-        tracing::warn!("{warning}");
-    }
-    if let Some(warning) = banner.warning() {
-        tracing::warn!("{warning}");
-    }
-    if let Some(warning) = security.port_security().certificate_warning() {
+    for warning in config.unused.iter().chain(&config.warnings).cloned().chain(banner.warnings()) {
         tracing::warn!("{warning}");
     }
     let text = match std::env::args_os().next() {

@@ -5,7 +5,7 @@
 //! - [`dispatch`]: sends work items to workers and receives their results
 //! - [`leader`]: other duties of a partition's leader, such as timers and messages between instances
 
-// Only the other packages of this program use these items. A comment is needed where a name does not say enough.
+// Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
 #![allow(missing_docs)]
 // The futures of calls are deeply nested. The default limit of the compiler is 128 levels, which is not enough.
 #![recursion_limit = "256"]

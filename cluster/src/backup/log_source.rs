@@ -1,4 +1,4 @@
-//! What a program needs to archive the logs of all groups: their committed entries, consistent cuts, and a record of its
+//! What an application needs to archive the logs of all groups: their committed entries, consistent cuts, and a record of its
 //! progress.
 
 use std::sync::Arc;
@@ -80,10 +80,7 @@ impl LogSource {
     }
 
     async fn explained<T>(&self, result: Result<T, AdminError>) -> Result<T, AdminError> {
-        match result {
-            Ok(value) => Ok(value),
-            Err(error) => Err(silent_nodes::explain(error, &self.metadata, &self.reports).await),
-        }
+        silent_nodes::explain(result, &self.metadata, &self.reports).await
     }
 
     /// Returns the next committed entries of a group, about `max_bytes` at most. Returns `None` if the nodes have purged
@@ -120,7 +117,7 @@ impl LogSource {
     }
 }
 
-/// Whether an entry has commands of the program. Other entries, such as those of an idle group, change no restored row.
+/// Whether an entry has commands of the application. Other entries, such as those of an idle group, change no restored row.
 pub fn has_program_commands(entry: &CommittedEntry) -> bool {
     !entry.batch.is_empty() && !Batch::read(entry.batch.clone()).is_ok_and(|batch| batch.system)
 }

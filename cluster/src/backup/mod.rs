@@ -1,4 +1,4 @@
-//! Copies the rows of all groups out of a running cluster, and into a new data directory. The program stores the copy.
+//! Copies the rows of all groups out of a running cluster, and into a new data directory. The application stores the copy.
 //!
 //! - [`capture`]: makes all groups begin an export at the same moment, and sends their snapshots as one stream;
 //! - [`export`]: the snapshot of one replica, which the capturing node reads piece by piece;
@@ -6,7 +6,7 @@
 //! - [`silent_nodes`]: names the node or the link that stops a backup;
 //! - [`replay`]: applies such an archive during a restore;
 //! - [`restore`]: creates a data directory from the snapshots;
-//! - [`rearrange`]: lets the program move the rows into other groups during a restore.
+//! - [`rearrange`]: lets the application move the rows into other groups during a restore.
 //!
 //! docs/internals/replication.md, "Backups", explains why the snapshots are consistent with each other.
 

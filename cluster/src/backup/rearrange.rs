@@ -1,6 +1,6 @@
-//! The parts of a restore that moves rows between groups. Only the program knows where a row belongs.
+//! The parts of a restore that moves rows between groups. Only the application knows where a row belongs.
 //!
-//! The program reads the old rows from [`MergedRows`], and writes the new ones to [`NewGroups`].
+//! The application reads the old rows from [`MergedRows`], and writes the new ones to [`NewGroups`].
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

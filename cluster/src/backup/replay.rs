@@ -16,7 +16,6 @@ use crate::raft::replay::ReplayedGroup;
 use crate::raft::restored_state;
 use crate::store::disk::{DatabaseOptions, DiskEngine};
 use crate::store::state::rows::StateRows;
-use crate::store::state::snapshot::SnapshotStream;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine};
 
 /// A running replay.
@@ -83,12 +82,7 @@ impl Replay {
     /// The current rows of each group, with its number. They are readable until the replay is dropped.
     pub fn snapshots(&self) -> Vec<(u32, SnapshotBody)> {
         let snapshot = |(number, group): (u32, &ReplayedGroup)| {
-            let rows = Arc::clone(&group.rows);
-            let open = move || {
-                let stream = SnapshotStream::new([0; 16], number, rows.dump()?);
-                Ok(Box::new(stream) as Box<dyn io::Read + Send>)
-            };
-            (number, SnapshotBody::Live(Arc::new(open)))
+            (number, SnapshotBody::live([0; 16], number, Arc::clone(&group.rows)))
         };
         (0..).zip(&self.groups).map(snapshot).collect()
     }

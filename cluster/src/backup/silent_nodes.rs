@@ -8,20 +8,20 @@ use crate::admin::AdminError;
 use crate::controller::metadata_client::MetadataClient;
 use crate::controller::reports::{ReportCollector, leader_report};
 
-/// Asks all nodes for their reports. Returns the error unchanged if they all answer.
-pub(crate) async fn explain(
-    error: AdminError,
+/// After a failure, asks all nodes for their reports. Returns the result unchanged if they all answer.
+pub(crate) async fn explain<T>(
+    result: Result<T, AdminError>,
     metadata: &MetadataClient,
     reports: &ReportCollector,
-) -> AdminError {
-    let AdminError::Unavailable(text) = &error else { return error };
+) -> Result<T, AdminError> {
+    let Err(AdminError::Unavailable(text)) = &result else { return result };
     let known = metadata.read_stale_or_initial();
     let answers = reports.collect(&known).await;
     let others = known.other_members(metadata.node_id).map(|node| node.node);
     let silent: Vec<_> = others.filter(|node| !answers.contains_key(node)).collect();
     match cause(metadata.node_id, &silent, &answers) {
-        Some(cause) => AdminError::Unavailable(format!("{text}; {cause}")),
-        None => error,
+        Some(cause) => Err(AdminError::Unavailable(format!("{text}; {cause}"))),
+        None => result,
     }
 }
 

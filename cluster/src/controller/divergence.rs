@@ -165,8 +165,7 @@ pub(crate) fn state_hashes(partition: &Partition) -> StateHashes {
 /// `payload` is an encoded [`Quarantine`] request. It contains a log index, and the hash that most replicas have at
 /// this index.
 pub(crate) async fn quarantine(partition: &Partition, payload: Bytes) -> Result<Bytes, Error> {
-    let Quarantine { index, expected } =
-        Quarantine::decode(payload).map_err(|error| Error::Unavailable(error.to_string()))?;
+    let Quarantine { index, expected } = Quarantine::decode(payload).map_err(Error::unavailable)?;
     let own = state_hashes(partition).hashes.into_iter().find(|hash| hash.index == index);
     if own.is_some_and(|own| own.hash != expected) {
         let text = format!(

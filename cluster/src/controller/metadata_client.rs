@@ -82,7 +82,7 @@ impl MetadataClient {
     /// Proposes a command that changes the metadata, and returns its reply.
     pub(crate) async fn propose(&self, command: MetadataCommand) -> Result<MetadataReply, Error> {
         let reply = self.group.propose_system(CommandRecord::encode(command)).await?;
-        MetadataReply::decode(reply).map_err(|error| Error::Unavailable(error.to_string()))
+        MetadataReply::decode(reply).map_err(Error::unavailable)
     }
 
     /// Watches whether this node leads the metadata group.
@@ -93,11 +93,6 @@ impl MetadataClient {
     /// Watches the ids of the other members of the cluster.
     pub(crate) fn other_members(&self) -> watch::Receiver<BTreeSet<u64>> {
         self.other_members.subscribe()
-    }
-
-    /// Whether `node` is a member of the cluster other than this node.
-    pub(crate) fn is_other_member(&self, node: &NodeRecord) -> bool {
-        node.is_member() && node.node != self.node_id
     }
 
     /// Sends a call to another node. The address of the node comes from the cluster metadata.
@@ -165,7 +160,7 @@ impl MetadataClient {
                 metadata.nodes.values().filter(|node| node.state() != MemberState::Removed);
             book.extend(present.map(|node| (node.node, node.address.clone())));
         }
-        let others = metadata.nodes.values().filter(|node| self.is_other_member(node));
+        let others = metadata.other_members(self.node_id);
         let others: BTreeSet<u64> = others.map(|node| node.node).collect();
         self.other_members.send_if_modified(|known| {
             let is_changed = *known != others;

@@ -277,12 +277,7 @@ fn step_leader(step: &Step, view: &ClusterView) -> Option<u64> {
 fn cluster_view(metadata: &Metadata, reports: &BTreeMap<u64, NodeReport>) -> ClusterView {
     let nodes = metadata.nodes.iter().map(|(id, node)| {
         let report = reports.get(id);
-        let state = match node.state() {
-            MemberState::Active if report.is_some_and(|report| report.draining) => {
-                MemberState::Draining
-            }
-            state => state,
-        };
+        let state = node.state_with(report);
         let is_short = report.is_some_and(|report| report.short);
         let (zone, address) = (node.zone.clone(), node.address.clone());
         let is_reachable = report.is_some();

@@ -83,9 +83,9 @@ impl ReplicaChanges {
                 _ => STEP_TIMEOUT,
             };
             let answer = self.metadata.call(node, Call { group, method, payload }, timeout).await;
-            answer.map_err(|error| Error::Unavailable(error.to_string()))?
+            answer.map_err(Error::unavailable)?
         };
-        match ChangeOutcome::decode(answer).map_err(unreadable)?.outcome {
+        match ChangeOutcome::decode(answer).map_err(Error::unavailable)?.outcome {
             Some(Outcome::Done(_)) => Ok(()),
             Some(Outcome::NotLeader(NotLeader { leader })) => Err(Error::NotLeader { leader }),
             Some(Outcome::Unavailable(reason)) => Err(Error::Unavailable(reason)),
@@ -120,7 +120,7 @@ impl ReplicaChanges {
     ) -> Result<(), Error> {
         match method {
             Method::ChangeReplicas => {
-                let request = ChangeReplicas::decode(payload).map_err(unreadable)?;
+                let request = ChangeReplicas::decode(payload).map_err(Error::unavailable)?;
                 let _one_change_at_a_time = partition.inner.change_lock.lock().await;
                 match &request.change {
                     Some(Change::DropReplica(replica)) => {
@@ -145,17 +145,17 @@ impl ReplicaChanges {
                 Err(Error::Unavailable(text.into()))
             }
             Method::BeginReplica => {
-                let request = BeginReplica::decode(payload).map_err(unreadable)?;
+                let request = BeginReplica::decode(payload).map_err(Error::unavailable)?;
                 let partition = partition.clone();
                 run_detached(async move { partition.create(request).await }).await
             }
             Method::DropReplica => {
-                let request = DropReplica::decode(payload).map_err(unreadable)?;
+                let request = DropReplica::decode(payload).map_err(Error::unavailable)?;
                 let partition = partition.clone();
                 run_detached(async move { partition.remove(request).await }).await
             }
             _ => {
-                let HandOver { to } = HandOver::decode(payload).map_err(unreadable)?;
+                let HandOver { to } = HandOver::decode(payload).map_err(Error::unavailable)?;
                 self.transfer_leader(partition, to).await
             }
         }
@@ -206,8 +206,4 @@ impl ReplicaChanges {
         })
         .await
     }
-}
-
-fn unreadable(error: prost::DecodeError) -> Error {
-    Error::Unavailable(error.to_string())
 }

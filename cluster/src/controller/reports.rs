@@ -27,6 +27,7 @@ use crate::controller::metadata_client::MetadataClient;
 use crate::controller::slow_nodes::Verdict;
 use crate::machine::GroupId;
 use crate::metadata::Metadata;
+use crate::node::identity::FORMAT;
 use crate::partition::Partition;
 use crate::peer::{Call, Method, Peer, PeerError, Transport};
 use crate::store::recent_times::RecentTimes;
@@ -69,9 +70,8 @@ pub(crate) struct ReportCollector {
     metadata: Arc<MetadataClient>,
     admit: AdmissionCheck,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// Commit of this build, and the newest format of the data directory that it knows.
+    /// Commit of this build.
     commit: String,
-    data_format: u32,
     /// The newest format that each other node knows, from its last report.
     other_formats: Mutex<BTreeMap<u64, u32>>,
     pub(crate) store: Mutex<StoreReport>,
@@ -95,7 +95,6 @@ impl ReportCollector {
         groups: Arc<[Partition]>,
         metadata: Arc<MetadataClient>,
         options: &Options,
-        data_format: u32,
         command_sets: Arc<CommandSets>,
     ) -> Self {
         Self {
@@ -105,7 +104,6 @@ impl ReportCollector {
             admit: Arc::clone(&options.admit),
             disk_is_short: Arc::clone(&options.disk_is_short),
             commit: options.commit.clone(),
-            data_format,
             other_formats: Mutex::default(),
             store: Mutex::default(),
             continuous_backup: Mutex::default(),
@@ -149,7 +147,7 @@ impl ReportCollector {
             node: self.metadata.node_id,
             version: env!("CARGO_PKG_VERSION").into(),
             commit: self.commit.clone(),
-            data_format: self.data_format,
+            data_format: FORMAT,
             store_bytes: store.store_bytes,
             row_bytes: store.row_bytes,
             compacting: store.is_compacting(),
@@ -225,7 +223,7 @@ impl ReportCollector {
     ) -> BTreeMap<u64, NodeReport> {
         // A node that is down delays the answers. The stored command set applies at once.
         self.update_common_command_set(metadata);
-        let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
+        let others = metadata.other_members(self.metadata.node_id);
         let requests = others.map(|node| {
             let peer = Peer { id: node.node, address: node.address.clone() };
             let (group, payload) = (GroupId::METADATA, Bytes::from(payload(node.node)));
@@ -292,7 +290,7 @@ impl ReportCollector {
 
     /// Also returns whether the list is complete.
     fn other_members(&self, metadata: &Metadata) -> (Vec<u64>, bool) {
-        let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
+        let others = metadata.other_members(self.metadata.node_id);
         let others: Vec<u64> = others.map(|node| node.node).collect();
         // Metadata that does not list this node yet can lack other members too. But a single node serves workers before it has
         // written its metadata.

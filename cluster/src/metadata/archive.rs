@@ -1,4 +1,4 @@
-//! The record of how far the program has archived the logs.
+//! The record of how far the application has archived the logs.
 //!
 //! Every node reads it to know what it may purge, and a new leader continues from it.
 
@@ -20,7 +20,7 @@ pub struct ArchiveRecord {
     /// For each group, the index of the last entry that the archive no longer needs.
     #[prost(uint64, repeated, tag = "2")]
     pub indexes: Vec<u64>,
-    /// A JSON object of the program. The cluster reads only its field `origin`.
+    /// A JSON object of the application. The cluster reads only its field `origin`.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: Bytes,
 }
@@ -30,7 +30,7 @@ impl ArchiveRecord {
         rows.get(&KEY).and_then(decode).unwrap_or_default()
     }
 
-    /// The number that the program has chosen for the backups of this cluster.
+    /// The number that the application has chosen for the backups of this cluster.
     ///
     /// It is no field of the record, because a new cluster needs it before it knows the versions of all nodes. An older replica
     /// would drop such a field, and so differ from the others.

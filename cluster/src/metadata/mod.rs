@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use durahub_proto::peer::NodeReport;
 use prost::Message;
 
 use crate::machine::Rows;
@@ -35,16 +36,12 @@ pub(crate) fn settings_key() -> Vec<u8> {
 
 /// Key of the row that describes one node.
 pub(crate) fn node_key(node: u64) -> Vec<u8> {
-    let mut key = vec![RESERVED, NODE];
-    key.extend_from_slice(&node.to_be_bytes());
-    key
+    [&[RESERVED, NODE][..], &node.to_be_bytes()].concat()
 }
 
 /// Key of the row that contains the newest start of one node.
 pub(crate) fn start_key(node: u64) -> Vec<u8> {
-    let mut key = vec![RESERVED, START];
-    key.extend_from_slice(&node.to_be_bytes());
-    key
+    [&[RESERVED, START][..], &node.to_be_bytes()].concat()
 }
 
 /// Settings of the cluster. They are fixed at the bootstrap.
@@ -76,6 +73,14 @@ impl NodeRecord {
     /// Whether the node has joined the cluster, and is not removed.
     pub(crate) fn is_member(&self) -> bool {
         !matches!(self.state(), MemberState::Removed | MemberState::Expected)
+    }
+
+    /// A node that is stopping says only in its report that it is draining.
+    pub(crate) fn state_with(&self, report: Option<&NodeReport>) -> MemberState {
+        match self.state() {
+            MemberState::Active if report.is_some_and(|it| it.draining) => MemberState::Draining,
+            state => state,
+        }
     }
 }
 
@@ -121,22 +126,26 @@ impl Metadata {
 
     pub(crate) fn read(rows: &dyn Rows) -> Self {
         let settings = rows.get(&settings_key()).and_then(decode);
-        let mut nodes = BTreeMap::new();
-        rows.scan(&[RESERVED, NODE], &[RESERVED, NODE + 1], &mut |_, value| {
-            if let Some(node) = decode::<NodeRecord>(Bytes::copy_from_slice(value)) {
-                nodes.insert(node.node, node);
-            }
-            ControlFlow::Continue(())
-        });
-        let mut starts = BTreeMap::new();
-        rows.scan(&[RESERVED, START], &[RESERVED, START + 1], &mut |_, value| {
-            if let Some(start) = decode::<StartRecord>(Bytes::copy_from_slice(value)) {
-                starts.insert(start.node, start);
-            }
-            ControlFlow::Continue(())
-        });
+        let nodes = read_by_node(rows, NODE, |it: &NodeRecord| it.node);
+        let starts = read_by_node(rows, START, |it: &StartRecord| it.node);
         Self { settings, nodes, starts }
     }
+}
+
+/// Reads all records of one kind, by the id of their node.
+fn read_by_node<T: Message + Default>(
+    rows: &dyn Rows,
+    kind: u8,
+    node: fn(&T) -> u64,
+) -> BTreeMap<u64, T> {
+    let mut records = BTreeMap::new();
+    rows.scan(&[RESERVED, kind], &[RESERVED, kind + 1], &mut |_, value| {
+        if let Some(record) = decode::<T>(Bytes::copy_from_slice(value)) {
+            records.insert(node(&record), record);
+        }
+        ControlFlow::Continue(())
+    });
+    records
 }
 
 fn decode<T: Message + Default>(bytes: Bytes) -> Option<T> {

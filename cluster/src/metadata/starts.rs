@@ -46,7 +46,7 @@ impl StartHistory {
 
     /// Reads the sender's start history from a `Hello` message.
     pub(crate) fn of(hello: &Hello) -> Self {
-        Self { starts: hello.starts, boot_ids: hello.runs.clone() }
+        Self { starts: hello.starts, boot_ids: hello.boot_ids.clone() }
     }
 
     /// Returns the newest start, or `None` if the history is empty.

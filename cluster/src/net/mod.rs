@@ -10,4 +10,3 @@ mod http2_preface;
 
 pub use accept::{Connection, IncomingConnections, accept};
 pub use connection_throttle::{ConnectionThrottle, LimitReached, MaxConnections};
-// The names of released versions.

@@ -8,7 +8,6 @@ use durahub_proto::peer::{
     AddNodeRequest, BackupHeader, GroupStatus, NodeReport, NodeStatus, ReplicaStatus, SlowNode,
     StatusResponse,
 };
-use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::{AdminError, AdminService};
@@ -38,7 +37,9 @@ const QUORUM_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 impl NodeServices {
     async fn propose(&self, command: MetadataCommand) -> Result<u64, AdminError> {
-        into_result(self.metadata.propose(command).await.map_err(unavailable)?)
+        let MetadataReply { node, refused } =
+            self.metadata.propose(command).await.map_err(unavailable)?;
+        if refused.is_empty() { Ok(node) } else { Err(AdminError::Refused(refused)) }
     }
 
     async fn set_state(&self, node: u64, state: MemberState) -> Result<(), AdminError> {
@@ -79,7 +80,18 @@ impl NodeServices {
         reports
     }
 
-    async fn current_status(&self) -> Result<StatusResponse, AdminError> {
+    /// Refuses the removal of a node if the cluster would lose data or a quorum.
+    async fn check_removal(&self, node: u64) -> Result<(), AdminError> {
+        let metadata = self.metadata.read_stale();
+        let reports = self.reports.collect(&metadata).await;
+        removal_obstacle(node, &metadata, &reports)
+            .map_or(Ok(()), |it| Err(AdminError::Refused(it)))
+    }
+}
+
+#[tonic::async_trait]
+impl AdminService for NodeServices {
+    async fn status(&self) -> Result<StatusResponse, AdminError> {
         let mut metadata = self.metadata.read_stale_or_initial();
         let reports = self.settled_reports(&metadata).await;
         let (own_id, is_removed) = (self.identity.node, self.removal.is_removed());
@@ -114,60 +126,19 @@ impl NodeServices {
         })
     }
 
-    async fn begin_backup(&self, without_quorum: bool) -> Result<BackupStream, AdminError> {
-        let mut silent_nodes = Vec::new();
-        let mut backup = if without_quorum {
-            let metadata = self.metadata.read_stale_or_initial();
-            let reports = self.settled_reports(&metadata).await;
-            let others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
-            silent_nodes.extend(others.map(|it| it.node).filter(|id| !reports.contains_key(id)));
-            Capture::from_remaining_replicas(&self.groups, &reports).await?
-        } else {
-            match Capture::at_one_moment(&self.groups).await {
-                Ok(backup) => backup,
-                Err(error) => {
-                    return Err(silent_nodes::explain(error, &self.metadata, &self.reports).await);
-                }
-            }
-        };
-        let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
-        let public_keys = self.backup_keys.clone();
-        backup.header =
-            BackupHeader { cluster, origin, silent_nodes, public_keys, ..backup.header };
-        Ok(backup)
+    async fn add_node(&self, request: AddNodeRequest) -> Result<u64, AdminError> {
+        let AddNodeRequest { node, address, zone } = request;
+        let record = NodeRecord { node, address, zone, ..NodeRecord::default() };
+        self.propose(MetadataCommand::ReserveId(record)).await
     }
 
-    async fn request_compaction(&self, node: u64) -> Result<(), AdminError> {
-        if node == self.identity.node {
-            self.reports.store.lock().compaction_requests += 1;
-            return Ok(());
-        }
-        let metadata = self.metadata.read_stale();
-        if !metadata.nodes.get(&node).is_some_and(NodeRecord::is_member) {
-            let text = format!("node {node} is not a member: see `durahub cluster status`");
-            return Err(AdminError::Refused(text));
-        }
-        if !self.reports.collect(&metadata).await.contains_key(&node) {
-            return Err(AdminError::Refused(format!(
-                "node {node} does not answer: start the node"
-            )));
-        }
-        let call =
-            Call { group: GroupId::METADATA, method: Method::Compact, payload: Bytes::new() };
-        let answer = self.metadata.call(node, call, TRANSFER_TIMEOUT).await;
-        answer.map(drop).map_err(|error| AdminError::Unavailable(error.to_string()))
-    }
-
-    /// Refuses the removal of a node if the cluster would lose data or a quorum.
-    async fn check_removal(&self, node: u64) -> Result<(), AdminError> {
-        let metadata = self.metadata.read_stale();
-        let reports = self.reports.collect(&metadata).await;
-        removal_obstacle(node, &metadata, &reports)
-            .map_or(Ok(()), |it| Err(AdminError::Refused(it)))
+    async fn remove_node(&self, node: u64) -> Result<(), AdminError> {
+        self.check_removal(node).await?;
+        self.set_state(node, MemberState::Leaving).await
     }
 
     /// Transfers the leadership of a Raft group to the node `to`, and waits until that node reports that it leads.
-    async fn transfer_and_wait(&self, group: u32, to: u64) -> Result<(), AdminError> {
+    async fn transfer_leader(&self, group: u32, to: u64) -> Result<(), AdminError> {
         if group > self.identity.partitions {
             let text = format!(
                 "there is no partition {group}: the partitions are 0 to {}",
@@ -202,50 +173,57 @@ impl NodeServices {
         }
         Err(last_error)
     }
-}
 
-impl AdminService for NodeServices {
-    fn status(&self) -> BoxFuture<'_, Result<StatusResponse, AdminError>> {
-        Box::pin(self.current_status())
+    async fn drain(&self, node: u64, undo: bool) -> Result<(), AdminError> {
+        if undo {
+            return self.set_state(node, MemberState::Active).await;
+        }
+        self.wait_for_registration(node).await?;
+        self.set_state(node, MemberState::Draining).await
     }
 
-    fn add_node(&self, request: AddNodeRequest) -> BoxFuture<'_, Result<u64, AdminError>> {
-        let AddNodeRequest { node, address, zone } = request;
-        let record = NodeRecord { node, address, zone, ..NodeRecord::default() };
-        Box::pin(self.propose(MetadataCommand::ReserveId(record)))
+    async fn backup(&self, without_quorum: bool) -> Result<BackupStream, AdminError> {
+        let mut silent_nodes = Vec::new();
+        let mut backup = if without_quorum {
+            let metadata = self.metadata.read_stale_or_initial();
+            let reports = self.settled_reports(&metadata).await;
+            let others = metadata.other_members(self.identity.node);
+            silent_nodes.extend(others.map(|it| it.node).filter(|id| !reports.contains_key(id)));
+            Capture::from_remaining_replicas(&self.groups, &reports).await?
+        } else {
+            let backup = Capture::at_one_moment(&self.groups).await;
+            silent_nodes::explain(backup, &self.metadata, &self.reports).await?
+        };
+        let (cluster, origin) = (self.identity.cluster.clone(), self.origin());
+        let public_keys = self.backup_keys.clone();
+        backup.header =
+            BackupHeader { cluster, origin, silent_nodes, public_keys, ..backup.header };
+        Ok(backup)
     }
 
-    fn remove_node(&self, node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(async move {
-            self.check_removal(node).await?;
-            self.set_state(node, MemberState::Leaving).await
-        })
-    }
-
-    fn transfer_leader(&self, group: u32, to: u64) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(self.transfer_and_wait(group, to))
-    }
-
-    fn drain(&self, node: u64, undo: bool) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(async move {
-            if undo {
-                return self.set_state(node, MemberState::Active).await;
-            }
-            self.wait_for_registration(node).await?;
-            self.set_state(node, MemberState::Draining).await
-        })
-    }
-
-    fn backup(&self, without_quorum: bool) -> BoxFuture<'_, Result<BackupStream, AdminError>> {
-        Box::pin(self.begin_backup(without_quorum))
-    }
-
-    fn compact(&self, node: u64) -> BoxFuture<'_, Result<(), AdminError>> {
-        Box::pin(self.request_compaction(node))
+    async fn compact(&self, node: u64) -> Result<(), AdminError> {
+        if node == self.identity.node {
+            self.reports.store.lock().compaction_requests += 1;
+            return Ok(());
+        }
+        let metadata = self.metadata.read_stale();
+        if !metadata.nodes.get(&node).is_some_and(NodeRecord::is_member) {
+            let text = format!("node {node} is not a member: see `durahub cluster status`");
+            return Err(AdminError::Refused(text));
+        }
+        if !self.reports.collect(&metadata).await.contains_key(&node) {
+            return Err(AdminError::Refused(format!(
+                "node {node} does not answer: start the node"
+            )));
+        }
+        let call =
+            Call { group: GroupId::METADATA, method: Method::Compact, payload: Bytes::new() };
+        let answer = self.metadata.call(node, call, TRANSFER_TIMEOUT).await;
+        answer.map(drop).map_err(|error| AdminError::Unavailable(error.to_string()))
     }
 
     fn origin(&self) -> u64 {
-        // Until the program has recorded a number, this rule of older versions applies. Its result changes when a node with a
+        // Until the application has recorded a number, this rule of older versions applies. Its result changes when a node with a
         // lower id registers.
         let of_first_node = || self.metadata.read_stale().incarnations().next();
         let recorded = self.groups[0].read_stale(ArchiveRecord::read).origin();
@@ -257,10 +235,6 @@ fn unavailable(error: Error) -> AdminError {
     AdminError::Unavailable(error.to_string())
 }
 
-fn into_result(reply: MetadataReply) -> Result<u64, AdminError> {
-    if reply.refused.is_empty() { Ok(reply.node) } else { Err(AdminError::Refused(reply.refused)) }
-}
-
 fn node_status(
     node: &NodeRecord,
     reports: &BTreeMap<u64, NodeReport>,
@@ -268,11 +242,6 @@ fn node_status(
     slow: Option<SlowNode>,
 ) -> NodeStatus {
     let report = reports.get(&node.node);
-    let draining = report.is_some_and(|report| report.draining);
-    let state = match node.state() {
-        MemberState::Active if draining => MemberState::Draining,
-        state => state,
-    };
     let votes = |group: &&GroupStatus| {
         group.replicas.iter().any(|replica| replica.node == node.node && replica.voter)
     };
@@ -280,7 +249,7 @@ fn node_status(
         node: node.node,
         address: node.address.clone(),
         zone: node.zone.clone(),
-        state: state.into(),
+        state: node.state_with(report).into(),
         reachable: report.is_some(),
         version: report.map(|report| report.version.clone()).unwrap_or_default(),
         store_bytes: report.map_or(0, |report| report.store_bytes),

@@ -93,7 +93,7 @@ async fn catch_up(partition: &Partition) -> io::Result<()> {
     Err(io::Error::other(format!("its replica of partition {} {problem}", partition.id())))
 }
 
-/// Whether the log has a command of the program up to this index. Other entries may stay, because the continuous backup of an
+/// Whether the log has a command of the application up to this index. Other entries may stay, because the continuous backup of an
 /// idle cluster stores nothing, and so never releases them.
 fn has_payloads(partition: &Partition, index: u64) -> io::Result<bool> {
     let Ok(group) = partition.group() else { return Ok(false) };

@@ -26,7 +26,6 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-pub(crate) use super::identity::FORMAT;
 use super::identity::{IDENTITY, Record, SHARDS_FORMAT, read_record, write_record};
 pub use super::identity::{NodeIdentity, has_node};
 use crate::error::StartError;

@@ -110,7 +110,7 @@ impl NodeIdentity {
             incarnation: self.incarnation,
             partitions: self.partitions,
             starts: history.starts,
-            runs: history.boot_ids.clone(),
+            boot_ids: history.boot_ids.clone(),
             command_set,
         }
     }

@@ -77,7 +77,7 @@ use crate::store::KeyValueEngine;
 use crate::store::cold::ColdGroup;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
-use data_dir::{DataDir, FORMAT, NodeIdentity};
+use data_dir::{DataDir, NodeIdentity};
 use formats::FormatUpgrade;
 use join::check_addresses;
 use late_damage::LateDamage;
@@ -238,7 +238,6 @@ impl Node {
             Arc::clone(&groups),
             Arc::clone(&metadata),
             &options,
-            FORMAT,
             command_sets,
         ));
         let data_dir = Arc::new(Mutex::new(data_dir));
@@ -381,13 +380,8 @@ impl<M: 'static> Node<M> {
         }
     }
 
-    /// Time in nanoseconds by which the clock of this node is ahead of the clocks of most other nodes. Negative if the
-    /// clock is behind, and 0 if the difference is too small to be measured. [`Node::reachability`] measures it.
-    pub fn clock_skew(&self) -> i64 {
-        self.services.reports.clock_skew.nanos()
-    }
-
-    /// Returns a function that reads [`Node::clock_skew`].
+    /// Returns a function that reads by how many nanoseconds the clock of this node is ahead of most other nodes. The result is
+    /// negative if the clock is behind, and 0 if the difference is too small to be measured. [`Node::reachability`] measures it.
     pub fn clock_skew_reader(&self) -> impl Fn() -> i64 + Send + Sync + 'static {
         let reports = Arc::clone(&self.services.reports);
         move || reports.clock_skew.nanos()
@@ -452,8 +446,8 @@ impl<M: 'static> Node<M> {
     }
 
     /// Sets the handler for messages from the application on other nodes. The node uses the handler until it stops.
-    pub fn set_application(&self, program: Arc<dyn ApplicationHandler>) {
-        self.services.replica_changes.set_application(Some(program));
+    pub fn set_application(&self, application: Arc<dyn ApplicationHandler>) {
+        self.services.replica_changes.set_application(Some(application));
     }
 
     /// Returns the service that answers the calls of other nodes. The server of the peer port passes these calls to the

@@ -1,7 +1,6 @@
 //! Answers the calls that other nodes send to this node.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -58,6 +57,7 @@ impl NodeServices {
     }
 }
 
+#[tonic::async_trait]
 impl PeerService for NodeServices {
     fn greet(&self, hello: &Hello) -> Result<Hello, GreetingError> {
         let id = self.identity.node;
@@ -162,28 +162,20 @@ impl PeerService for NodeServices {
         }
     }
 
-    fn incoming_snapshot_path(&self, group: GroupId) -> Result<Option<PathBuf>, PeerError> {
-        let group = self.local_group(self.find(group)?)?;
-        group.incoming_snapshot_path().map_err(|error| self.failed(error.to_string()))
+    async fn begin_snapshot(&self, group: GroupId) -> Result<IncomingSnapshot, PeerError> {
+        let partition = self.find(group)?;
+        let path = self.local_group(partition)?.incoming_snapshot_path();
+        let path = path.map_err(|error| self.failed(error.to_string()))?;
+        let incoming = partition.inner.context.snapshot_admission.begin(group, path).await;
+        incoming.map_err(|error| self.failed(error.to_string()))
     }
 
-    fn begin_snapshot(&self, group: GroupId) -> BoxFuture<'_, Result<IncomingSnapshot, PeerError>> {
-        Box::pin(async move {
-            let (path, context) =
-                (self.incoming_snapshot_path(group)?, &self.find(group)?.inner.context);
-            let incoming = context.snapshot_admission.begin(group, path).await;
-            incoming.map_err(|error| self.failed(error.to_string()))
-        })
-    }
-
-    fn install_snapshot(&self, call: SnapshotCall) -> BoxFuture<'_, Result<Bytes, PeerError>> {
-        Box::pin(async move {
-            let group = self.local_group(self.find(call.group)?)?;
-            // The leader may cancel the call. The installation must continue, because it deletes the received file.
-            let install = async move { group.install_snapshot(&call.payload, call.body).await };
-            let received = tokio::spawn(install).await.map_err(io::Error::other).flatten();
-            received.map_err(|error| self.failed(error.to_string()))
-        })
+    async fn install_snapshot(&self, call: SnapshotCall) -> Result<Bytes, PeerError> {
+        let group = self.local_group(self.find(call.group)?)?;
+        // The leader may cancel the call. The installation must continue, because it deletes the received file.
+        let install = async move { group.install_snapshot(&call.payload, call.body).await };
+        let received = tokio::spawn(install).await.map_err(io::Error::other).flatten();
+        received.map_err(|error| self.failed(error.to_string()))
     }
 
     fn identify(&self, request: &IdentifyRequest) -> IdentifyResponse {
@@ -202,35 +194,31 @@ impl PeerService for NodeServices {
         self.metadata.addresses(node)
     }
 
-    fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, GreetingError>> {
-        Box::pin(async move {
-            if self.metadata.cached().settings.is_none() {
-                return Err(GreetingError::NotNow("the cluster is not bootstrapped yet".into()));
-            }
-            let JoinRequest { incarnation, node, address, zone } = request;
-            let record = NodeRecord { node, address, zone, incarnation, ..NodeRecord::default() };
-            let reply = self
-                .metadata
-                .propose(MetadataCommand::Join(record))
-                .await
-                .map_err(|error| GreetingError::NotNow(error.to_string()))?;
-            if !reply.refused.is_empty() {
-                return Err(GreetingError::Mismatch(reply.refused));
-            }
-            let metadata = self.metadata.read_stale();
-            let others = metadata.other_members(self.identity.node).map(|it| it.node);
-            let data_format = common_format(&self.reports, others.filter(|it| *it != reply.node));
-            let nodes = metadata.nodes.into_values();
-            let active = nodes.filter(|node| node.state() == MemberState::Active);
-            Ok(JoinResponse {
-                cluster: self.identity.cluster.clone(),
-                node: reply.node,
-                partitions: self.identity.partitions,
-                members: active
-                    .map(|node| Member { node: node.node, address: node.address })
-                    .collect(),
-                data_format,
-            })
+    async fn join(&self, request: JoinRequest) -> Result<JoinResponse, GreetingError> {
+        if self.metadata.cached().settings.is_none() {
+            return Err(GreetingError::NotNow("the cluster is not bootstrapped yet".into()));
+        }
+        let JoinRequest { incarnation, node, address, zone } = request;
+        let record = NodeRecord { node, address, zone, incarnation, ..NodeRecord::default() };
+        let reply = self
+            .metadata
+            .propose(MetadataCommand::Join(record))
+            .await
+            .map_err(|error| GreetingError::NotNow(error.to_string()))?;
+        if !reply.refused.is_empty() {
+            return Err(GreetingError::Mismatch(reply.refused));
+        }
+        let metadata = self.metadata.read_stale();
+        let others = metadata.other_members(self.identity.node).map(|it| it.node);
+        let data_format = common_format(&self.reports, others.filter(|it| *it != reply.node));
+        let nodes = metadata.nodes.into_values();
+        let active = nodes.filter(|node| node.state() == MemberState::Active);
+        Ok(JoinResponse {
+            cluster: self.identity.cluster.clone(),
+            node: reply.node,
+            partitions: self.identity.partitions,
+            members: active.map(|node| Member { node: node.node, address: node.address }).collect(),
+            data_format,
         })
     }
 }

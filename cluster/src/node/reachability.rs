@@ -34,9 +34,8 @@ impl NodeServices {
         let known = self.metadata.read_stale_or_initial();
         let answers = self.reports.collect_from_others(&known, ANSWER_TIMEOUT, |_| Vec::new());
         let mut answers = answers.await;
-        let others = known.nodes.values().filter(|node| self.metadata.is_other_member(node));
-        let silent = others.map(|node| node.node).filter(|node| !answers.contains_key(node));
-        let silent = silent.collect();
+        let others = known.other_members(self.identity.node).map(|node| node.node);
+        let silent = others.filter(|node| !answers.contains_key(node)).collect();
         let own = self.reports.local();
         let far_behind = far_behind(&own, &answers);
         answers.insert(own.node, own);
@@ -64,17 +63,8 @@ fn far_behind(own: &NodeReport, others: &BTreeMap<u64, NodeReport>) -> BTreeSet<
 /// Returns the Raft groups that have no working leader. A working leader has sent a report and has a quorum. If two
 /// nodes report that they lead the same group, the node with the higher term is the leader.
 fn without_leader(partitions: u32, reports: &BTreeMap<u64, NodeReport>) -> BTreeSet<GroupId> {
-    let mut leaders: BTreeMap<u32, (u64, bool)> = BTreeMap::new();
-    for (node, report) in reports {
-        for group in report.groups.iter().filter(|group| group.leader == Some(*node)) {
-            let leader = (group.term, !group.without_quorum);
-            leaders
-                .entry(group.group)
-                .and_modify(|known| *known = leader.max(*known))
-                .or_insert(leader);
-        }
-    }
-    let has_leader = |group: &u32| leaders.get(group).is_some_and(|(_, has_quorum)| *has_quorum);
+    let has_leader =
+        |group: &u32| leader_report(*group, reports).is_some_and(|(_, it)| !it.without_quorum);
     (0..=partitions).filter(|group| !has_leader(group)).map(GroupId).collect()
 }
 

@@ -103,8 +103,7 @@ impl Registration {
         }
         let reports = self.reports.collect_from_others(&metadata, ANSWER_TIMEOUT, |_| Vec::new());
         let reports = reports.await;
-        let mut others = metadata.nodes.values().filter(|node| self.metadata.is_other_member(node));
-        others.all(|node| match reports.get(&node.node) {
+        metadata.other_members(self.record.node).all(|node| match reports.get(&node.node) {
             Some(report) => report.records_starts,
             None => metadata.starts.contains_key(&node.node),
         })

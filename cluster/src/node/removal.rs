@@ -68,8 +68,7 @@ impl Removal {
                 continue;
             }
             let known = metadata.cached();
-            let others = known.nodes.values().filter(|node| metadata.is_other_member(node));
-            let questions = others.map(|node| {
+            let questions = known.other_members(identity.node).map(|node| {
                 let peer = Peer { id: node.node, address: node.address.clone() };
                 let book = transport.addresses();
                 let address = book.map_or_else(|| peer.address.clone(), |book| book.find(&peer));

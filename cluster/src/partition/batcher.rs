@@ -22,6 +22,9 @@ use crate::raft::group::Group;
 /// If a log entry is not committed within this time, the batcher checks whether the leader still has a quorum.
 const QUORUM_CHECK_AFTER: Duration = Duration::from_millis(500);
 
+/// Maximum number of commands in one log entry. A stamp has room for 65,536.
+const ENTRY_COMMANDS: usize = 1024;
+
 /// A proposed command, and the channel for its reply.
 pub(crate) struct PendingCommand {
     pub(crate) command: Bytes,
@@ -64,7 +67,7 @@ impl Batcher {
             tokio::task::yield_now().await;
             let in_flight = Arc::clone(&pause).read_owned().await;
 
-            while self.waiting.len() < self.limits.entry_commands
+            while self.waiting.len() < ENTRY_COMMANDS
                 && let Ok(pending) = proposals.try_recv()
             {
                 self.waiting.push_back(pending);
@@ -116,7 +119,7 @@ impl Batcher {
         // `None` is the smallest value, so one command that must not wait ends the loop.
         let mut until = self.waiting.iter().map(|pending| pending.linger_until).min().flatten();
         while let Some(deadline) = until
-            && self.waiting.len() < self.limits.entry_commands
+            && self.waiting.len() < ENTRY_COMMANDS
             && let Ok(Some(pending)) = timeout_at(deadline, proposals.recv()).await
         {
             until = until.min(pending.linger_until);
@@ -154,7 +157,7 @@ impl Batcher {
     }
 
     fn take_entry(&mut self) -> Vec<PendingCommand> {
-        let mut commands = Vec::with_capacity(self.waiting.len().min(self.limits.entry_commands));
+        let mut commands = Vec::with_capacity(self.waiting.len().min(ENTRY_COMMANDS));
         let mut bytes = 0;
         while let Some(pending) = self.waiting.pop_front() {
             bytes += pending.command.len();
@@ -164,7 +167,7 @@ impl Batcher {
             if !commands.is_empty()
                 && (is_other_kind
                     || bytes > self.limits.entry_bytes
-                    || commands.len() >= self.limits.entry_commands)
+                    || commands.len() >= ENTRY_COMMANDS)
             {
                 self.waiting.push_front(pending);
                 break;

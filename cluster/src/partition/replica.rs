@@ -13,6 +13,9 @@ use crate::raft::leadership::Leadership;
 use crate::store::replica_record::ReplicaRecord;
 use crate::store::state::rows::StateRows;
 
+/// Maximum number of commands that wait for the next log entry. If more commands arrive, their callers must wait.
+const WAITING_COMMANDS: usize = 4096;
+
 /// A running replica: the Raft group, its rows and the task that combines commands into log entries.
 pub(crate) struct Replica {
     pub(crate) group: Arc<Group>,
@@ -36,7 +39,7 @@ impl Replica {
         let rows = Arc::new(rows.with_progress(Arc::clone(&context.check_progress)));
         let group = Group::start(context, id, record, Arc::clone(&rows), leadership).await?;
         let group = Arc::new(group);
-        let (proposals, receiver) = mpsc::channel(context.limits.waiting);
+        let (proposals, receiver) = mpsc::channel(WAITING_COMMANDS);
         let batcher =
             Batcher::new(Arc::clone(&group), context.limits.clone(), Arc::clone(&context.stamp));
         let pause = Arc::<RwLock<()>>::default();

@@ -361,3 +361,14 @@ fn read_failure<O>(
         error => unavailable(error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_read_of_a_remote_leader_is_recognized() {
+        let received = read_failure(Error::damaged_read(), |_| Error::Stopping, Error::Unavailable);
+        assert!(received.is_damaged_read());
+    }
+}

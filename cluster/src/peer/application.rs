@@ -1,4 +1,4 @@
-//! Messages between the applications on two nodes. The application is the program that uses this crate. The crate
+//! Messages between the applications on two nodes. The application is the code that uses this crate. The crate
 //! transports the messages and does not interpret them.
 //!
 //! An application can send a request to another node and wait for the response. It can also open a [`MessageChannel`].

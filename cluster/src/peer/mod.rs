@@ -8,7 +8,6 @@ pub mod address_book;
 pub mod application;
 pub mod certificate;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,8 +18,6 @@ use futures::future::BoxFuture;
 
 use crate::machine::GroupId;
 pub use crate::raft::snapshots::incoming::IncomingSnapshot;
-use crate::raft::snapshots::incoming::SnapshotAdmission;
-use crate::store::memory::MemoryEngine;
 pub use crate::store::state::snapshot::SnapshotBody;
 use address_book::AddressBook;
 use application::MessageChannel;
@@ -212,6 +209,7 @@ impl Transport for NoPeers {
 }
 
 /// Answers the calls that other nodes send to this node.
+#[tonic::async_trait]
 pub trait PeerService: Send + Sync + 'static {
     /// Answers the `Hello` message of another node, which is the first message of a connection. Returns the `Hello`
     /// message of this node, or an error if this node refuses the connection.
@@ -223,22 +221,12 @@ pub trait PeerService: Send + Sync + 'static {
     /// Accepts a channel that the node `from` has opened. To close the channel, this node drops it.
     fn accept_channel(&self, from: u64, channel: MessageChannel);
 
-    /// Returns the path of the file for an incoming snapshot of a Raft group. `None` means that the snapshot is kept in
-    /// memory.
-    fn incoming_snapshot_path(&self, group: GroupId) -> Result<Option<PathBuf>, PeerError>;
-
     /// Waits until this node can receive a snapshot of a Raft group. Fails if the node is busy with another snapshot, or
     /// lacks the disk space.
-    fn begin_snapshot(&self, group: GroupId) -> BoxFuture<'_, Result<IncomingSnapshot, PeerError>> {
-        Box::pin(async move {
-            let admission = SnapshotAdmission::new(Arc::new(MemoryEngine::default()));
-            let incoming = admission.begin(group, self.incoming_snapshot_path(group)?).await;
-            incoming.map_err(|error| PeerError::Failed { peer: 0, reason: error.to_string() })
-        })
-    }
+    async fn begin_snapshot(&self, group: GroupId) -> Result<IncomingSnapshot, PeerError>;
 
     /// Installs a snapshot after all of its data has arrived.
-    fn install_snapshot(&self, call: SnapshotCall) -> BoxFuture<'_, Result<Bytes, PeerError>>;
+    async fn install_snapshot(&self, call: SnapshotCall) -> Result<Bytes, PeerError>;
 
     /// Returns the identity of this node, and whether the id of the calling node was used before.
     fn identify(&self, request: &IdentifyRequest) -> IdentifyResponse;
@@ -247,5 +235,5 @@ pub trait PeerService: Send + Sync + 'static {
     fn addresses(&self, node: Option<u64>) -> Vec<String>;
 
     /// Adds a new node to the cluster.
-    fn join(&self, request: JoinRequest) -> BoxFuture<'_, Result<JoinResponse, GreetingError>>;
+    async fn join(&self, request: JoinRequest) -> Result<JoinResponse, GreetingError>;
 }

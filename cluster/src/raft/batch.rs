@@ -1,7 +1,7 @@
 //! The content of one log entry: a batch of commands, with the time and the random seed of the leader that created it.
 //!
 //! The leader encodes a batch once, as a protobuf message. The log, the replication and the state machine use the same
-//! bytes. Later versions of the program must be able to read old batches, so they may only add fields. A replica stops
+//! bytes. Later versions of the binary must be able to read old batches, so they may only add fields. A replica stops
 //! when it finds a batch with an unknown version number.
 
 use bytes::Bytes;
@@ -12,14 +12,11 @@ use crate::machine::Stamp;
 
 /// Version number of a batch that contains only commands of the state machine, without proposal ids.
 pub(crate) const VERSION: u32 = 1;
-/// Version number of a batch that contains proposal ids, or commands of the cluster itself. Old versions of the program
+/// Version number of a batch that contains proposal ids, or commands of the cluster itself. Old versions of the binary
 /// do not know these fields and refuse the batch.
 pub(crate) const CLUSTER_VERSION: u32 = 2;
 
-/// Maximum number of commands in one batch. The position of a command in its batch must fit into the low 16 bits of
-/// [`Stamp::sequence`].
-pub(crate) const COMMANDS_LIMIT: usize = 1 << SEQUENCE_BITS;
-
+/// The position of a command in its batch must fit into this many low bits of [`Stamp::sequence`].
 const SEQUENCE_BITS: u32 = 16;
 
 /// Commands that share a log entry.

@@ -65,10 +65,7 @@ pub(crate) struct SessionTable {
 }
 
 fn key(session: u64, index: u64) -> Vec<u8> {
-    let mut key = vec![RESERVED, SESSION_ROW];
-    key.extend_from_slice(&session.to_be_bytes());
-    key.extend_from_slice(&index.to_be_bytes());
-    key
+    [&[RESERVED, SESSION_ROW][..], &session.to_be_bytes(), &index.to_be_bytes()].concat()
 }
 
 impl SessionTable {

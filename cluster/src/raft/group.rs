@@ -39,7 +39,7 @@ use crate::config::{BatchSizes, StampSource};
 use crate::error::Error;
 use crate::machine::{AnyMachine, GroupId};
 use crate::metrics;
-use crate::peer::{Call, ExpelledHook, Method, SnapshotBody, Transport};
+use crate::peer::{Call, ExpelledHook, Method, Transport};
 use crate::store::log::flusher::Flusher;
 use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::progress::CheckProgress;
@@ -396,14 +396,6 @@ impl Group {
 
     pub(crate) fn incoming_snapshot_path(&self) -> io::Result<Option<PathBuf>> {
         self.snapshots.incoming_path()
-    }
-
-    pub(crate) async fn install_snapshot(
-        &self,
-        payload: &Bytes,
-        body: SnapshotBody,
-    ) -> io::Result<Bytes> {
-        network::install_snapshot(&self.raft, &self.snapshots, payload, body).await
     }
 
     /// Stops the tasks of the group. Afterwards the group writes nothing, unless the state machine needs longer than

@@ -25,8 +25,8 @@ use serde::de::DeserializeOwned;
 use super::codec;
 use super::commit_coalescing::coalesce_commits;
 use super::entry_admission::EntryAdmission;
+use super::group::Group;
 use super::lost_entries::LostEntryCheck;
-use super::snapshots::SnapshotStore;
 use super::state_machine::{ReplicatedState, SharedGroupState};
 use super::types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::machine::GroupId;
@@ -238,29 +238,31 @@ async fn answer<Q: DeserializeOwned, A: Serialize, E: Into<BoxError>>(
     codec::encode(&response).map(Bytes::from)
 }
 
-/// Installs a snapshot that another node has sent.
-///
-/// The log position of the snapshot comes from the snapshot itself, not from `payload`. The leader continues to apply
-/// entries until the transfer starts, so the snapshot may be newer than `payload` says.
-pub(crate) async fn install_snapshot(
-    raft: &Raft<TypeConfig, ReplicatedState>,
-    snapshots: &SnapshotStore,
-    payload: &Bytes,
-    body: SnapshotBody,
-) -> io::Result<Bytes> {
-    let (vote, _): (Vote, SnapshotMeta) = codec::decode("snapshot call", payload)?;
-    let path = match &body {
-        SnapshotBody::File(path) => Some(path.clone()),
-        _ => None,
-    };
-    let remove_file = || path.as_ref().map(std::fs::remove_file);
-    let meta = snapshots.check(&body).await.inspect_err(|_| drop(remove_file()))?;
-    // After an error of openraft, the group has stopped. The snapshot file must then remain: the installation may still
-    // be running, and the next start of the node may have to repeat it.
-    let response = raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
-    let response = codec::encode(&response.map_err(io::Error::other)?)?;
-    // openraft ignores a snapshot if the rows of the replica are already as new as the snapshot. In this case, the
-    // snapshot file still exists and must be deleted.
-    remove_file();
-    Ok(response.into())
+impl Group {
+    /// Installs a snapshot that another node has sent.
+    ///
+    /// The log position of the snapshot comes from the snapshot itself, not from `payload`. The leader continues to apply
+    /// entries until the transfer starts, so the snapshot may be newer than `payload` says.
+    pub(crate) async fn install_snapshot(
+        &self,
+        payload: &Bytes,
+        body: SnapshotBody,
+    ) -> io::Result<Bytes> {
+        let (vote, _): (Vote, SnapshotMeta) = codec::decode("snapshot call", payload)?;
+        let path = match &body {
+            SnapshotBody::File(path) => Some(path.clone()),
+            _ => None,
+        };
+        let remove_file = || path.as_ref().map(std::fs::remove_file);
+        let meta = self.snapshots.check(&body).await.inspect_err(|_| drop(remove_file()))?;
+        // After an error of openraft, the group has stopped. The snapshot file must then remain: the installation may still
+        // be running, and the next start of the node may have to repeat it.
+        let response =
+            self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: body }).await;
+        let response = codec::encode(&response.map_err(io::Error::other)?)?;
+        // openraft ignores a snapshot if the rows of the replica are already as new as the snapshot. In this case, the
+        // snapshot file still exists and must be deleted.
+        remove_file();
+        Ok(response.into())
+    }
 }

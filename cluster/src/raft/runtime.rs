@@ -5,7 +5,6 @@
 //! to the next multiple of 50 ms. The groups then wake together, and their messages to the same node need only one
 //! write.
 
-use std::fmt;
 use std::future::Future;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -23,13 +22,8 @@ const MIN_SLEEP: Duration = Duration::from_micros(2);
 type Instant = <TokioRuntime as AsyncRuntime>::Instant;
 
 /// Runtime that all Raft groups share.
+#[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
-
-impl fmt::Debug for Runtime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// Returns the moment at which a sleep until `deadline` ends. The sleep is extended, so that it ends at a multiple of
 /// [`TICK_GRID`] after `origin`.

@@ -41,6 +41,7 @@ impl Disk {
 }
 
 /// The reserve of one data directory.
+#[derive(Default)]
 pub(crate) struct Reserve {
     directory: PathBuf,
     /// Held while the size of the file changes.
@@ -55,13 +56,7 @@ pub(crate) struct Reserve {
 
 impl Reserve {
     pub(crate) fn new(directory: &Path) -> Self {
-        Self {
-            directory: directory.to_owned(),
-            resizing: Default::default(),
-            wanted: Default::default(),
-            kept: Default::default(),
-            borrowed: Default::default(),
-        }
+        Self { directory: directory.to_owned(), ..Self::default() }
     }
 
     pub(crate) fn disk(&self) -> io::Result<Disk> {

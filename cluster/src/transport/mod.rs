@@ -52,7 +52,7 @@ use crate::peer::{Call, ExpelledHook, GreetingCheck, Peer, PeerError, SnapshotCa
 use link::PeerLink;
 use reassembly::Reassembler;
 
-/// Version of the protocol between nodes that this program uses.
+/// Version of the protocol between nodes that this binary uses.
 pub(crate) const PROTOCOL: u32 = 1;
 
 /// Maximum size of the data in one frame, in bytes. Larger messages are split into several frames.

@@ -56,7 +56,8 @@ async fn node_with_a_wrong_clock_notices_the_difference() {
         let node = &cluster.nodes[&id].node;
         let compare = async || {
             node.reachability()().await;
-            if node.clock_skew() == skew { Ok(()) } else { Err(node.clock_skew()) }
+            let measured = node.clock_skew_reader()();
+            if measured == skew { Ok(()) } else { Err(measured) }
         };
         until(format!("node {id} knows the difference"), compare).await;
     }

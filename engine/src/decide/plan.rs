@@ -8,7 +8,7 @@ use durahub_proto::wire::history_event::EventType;
 use super::endings::purge::DeletionBudget;
 use super::instances::start::new_execution_id;
 use crate::command::Feature;
-use crate::event::{EventCategory, NO_ID, history, orchestrator_started};
+use crate::event::{NO_ID, history, is_external, orchestrator_started};
 use crate::reply::Rejection;
 use crate::sizes::InstanceSizes;
 use crate::state::history::KEYED_BY_GENERATION;
@@ -125,6 +125,11 @@ impl<'a> Plan<'a> {
         read::head(self.view, at).ok_or_else(not_found)
     }
 
+    /// Rejects the command if its task hub was deleted.
+    pub(crate) fn check_hub(&self, hub: u32) -> Result<(), Rejection> {
+        if read::hub_closed(self.view, hub) { Err(Rejection::HubDeleted) } else { Ok(()) }
+    }
+
     /// Whether the command changes anything so far.
     pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
@@ -215,7 +220,7 @@ impl<'a> Plan<'a> {
         position: Position,
         event: Bytes,
     ) {
-        if EventCategory::of(&event) == EventCategory::Raised {
+        if is_external(&event) {
             record.events_mut().arrived(1);
             self.count_event_bytes(record, event.len() as u64);
         }
@@ -226,10 +231,9 @@ impl<'a> Plan<'a> {
 
     /// Adds to the size of the external events of a generation, which decides when its backlog begins.
     fn count_event_bytes(&self, record: &mut InstanceRecord, bytes: u64) {
-        if !self.has(Feature::Backlogs) && record.events().backlog().is_none() {
-            return;
+        if self.has(Feature::Backlogs) || record.events().backlog().is_some() {
+            record.events_mut().count_bytes(bytes);
         }
-        record.events_mut().count_bytes(bytes);
     }
 
     /// Writes the record of an orchestration and notifies calls that wait for a change.

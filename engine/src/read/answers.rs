@@ -3,7 +3,7 @@
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::StateAnswer;
+use super::{StateAnswer, first_events_in};
 use crate::event::{event_type, time_of};
 use crate::state::tables::{REQUEST_KEYS, RUNS_BY_END};
 use crate::state::{EarlierExecution, InstanceKey, InstanceRecord, KeyRecord};
@@ -110,7 +110,9 @@ impl GetCompletedRun {
         let super::GetState { at, payloads, .. } = &self.state;
         let record = super::head(view, at)?;
         let run = record.completed_since(self.since)?;
-        let event = |index: u32| super::events_in(view, at, run.generation, index..index + 1).pop();
+        let event = |index: u32| {
+            first_events_in(view, at, run.generation, index..index + 1, u32::MAX).pop()
+        };
         let (first, last) = (event(1)?, event(run.history_events.checked_sub(1)?)?);
         let (EventType::ExecutionStarted(started), EventType::ExecutionCompleted(end)) =
             (event_type(&first)?, event_type(&last)?)

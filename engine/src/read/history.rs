@@ -15,17 +15,8 @@ pub fn events(view: &dyn View, at: &InstanceKey, generation: u64, count: u32) ->
     events
 }
 
-/// Returns the encoded history events of a generation that have these indices. Returns fewer if rows are missing.
-pub(crate) fn events_in(
-    view: &dyn View,
-    at: &InstanceKey,
-    generation: u64,
-    indices: Range<u32>,
-) -> Vec<Bytes> {
-    first_events_in(view, at, generation, indices, u32::MAX)
-}
-
-/// Like [`events_in`], but reads no further row once it has `bytes` bytes.
+/// Returns the encoded history events of a generation that have these indices. Returns fewer if rows are missing, and reads no
+/// further row once it has `bytes` bytes.
 pub fn first_events_in(
     view: &dyn View,
     at: &InstanceKey,
@@ -78,6 +69,12 @@ impl GetHistoryPart {
     }
 }
 
+/// Returns the events in the last row of a history. A missing row has no events.
+pub(super) fn last_row(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> ChunkEvents {
+    let row = HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk());
+    ChunkEvents::of(row.unwrap_or_default())
+}
+
 /// Returns about the last 256 events of a history, or fewer if they have more than about 256 KiB. Jobs replicate a result that
 /// depends on this choice.
 pub(crate) fn last_events(
@@ -85,9 +82,19 @@ pub(crate) fn last_events(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Vec<Bytes> {
+    last_events_at_least(view, at, record, 16)
+}
+
+/// Like [`last_events`]. However large the events are, it returns `least` of them if the history has as many.
+pub(super) fn last_events_at_least(
+    view: &dyn View,
+    at: &InstanceKey,
+    record: &InstanceRecord,
+    least: u64,
+) -> Vec<Bytes> {
     let average =
         record.history().bytes().checked_div(record.history().events().into()).unwrap_or(1).max(1);
-    let count = ((256 << 10) / average).clamp(16, 256) as u32;
+    let count = ((256 << 10) / average).clamp(least, 256) as u32;
     let from = record.history().events().saturating_sub(count).min(record.history().last_chunk());
     let mut events = Vec::new();
     HistoryRows::of(at, record.generation()).read_events(view, from, &mut events);

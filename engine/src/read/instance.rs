@@ -5,6 +5,7 @@ use durahub_proto::Text;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 
+use super::history::last_row;
 use super::inbox::first_event;
 use crate::event::event_type;
 use crate::state::tables::INSTANCES;
@@ -93,8 +94,7 @@ pub(crate) fn completion(
     at: &InstanceKey,
     record: &InstanceRecord,
 ) -> Option<wire::ExecutionCompletedEvent> {
-    let row = HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())?;
-    match event_type(&ChunkEvents::of(row).last()?)? {
+    match event_type(&last_row(view, at, record).last()?)? {
         EventType::ExecutionCompleted(completed) => Some(completed),
         _ => None,
     }
@@ -135,12 +135,7 @@ pub(super) fn failure_chain(
     if record.status() != wire::OrchestrationStatus::Failed {
         return Vec::new();
     }
-    let Some(row) =
-        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())
-    else {
-        return Vec::new();
-    };
-    let events: Vec<_> = ChunkEvents::of(row).collect();
+    let events: Vec<_> = last_row(view, at, record).collect();
     let failures =
         events.iter().rev().take(CAUSE_EVENTS).filter_map(|event| match event_type(event)? {
             EventType::ExecutionCompleted(it) => Some(it.failure_details.unwrap_or_default()),

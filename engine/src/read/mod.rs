@@ -56,8 +56,8 @@ pub use entity::{
 };
 pub(crate) use entity::{first_in_main, lock_request_of, operations_of};
 pub use entity_locks::{EntityLock, LockParty};
+pub(crate) use history::last_events;
 pub use history::{HistoryPart, events, first_events_in};
-pub(crate) use history::{events_in, last_events};
 pub use holds::{FindQueuedEvents, GetHeldTurn, GetHolds, HoldGroup, QueuedEvent, held_instances};
 pub(crate) use holds::{
     HeldTurnAnswer, HoldsAnswer, QueuedEventsAnswer, hash_queued_event, stored_event_hash,
@@ -72,11 +72,11 @@ pub use instance::{EXCERPT_LENGTH, excerpt, head, short_error_type, state, wraps
 pub(crate) use instance::{active, beginning_of, completion, input, root_cause};
 pub(crate) use jobs::JobsAnswer;
 pub use jobs::{GetJobs, running_jobs};
+pub(crate) use list::listed_record;
 pub use list::{
     END_CAUSES, ListFilter, ListNotes, ListOrder, ListSlice, TextCondition, TextField, TextPattern,
     TimeRange, list, search_index_percent,
 };
-pub(crate) use list::{listed_record, listed_state, newest_first};
 pub use open_steps::{OpenActivity, OpenCall, OpenSteps, RepeatedFailure};
 pub use open_work::{OpenItem, OpenWorkScan, open_work};
 pub use outbox::{delivered, message, outbox_after, outbox_receivers};

@@ -10,14 +10,13 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self};
 use prost::Message as _;
 
+use super::history::last_events_at_least;
 use super::inbox::first_event;
 use super::retries::{RetriedActivity, later_attempts};
 use super::{retrying::retried_step, root_cause};
 use crate::event::{event_type, time_of};
 use crate::state::tables::{CHILDREN, TASKS, TIMERS};
-use crate::state::{
-    ActionKey, ChildRecord, HandlerRef, HistoryRows, InstanceKey, InstanceRecord, TimerKind,
-};
+use crate::state::{ActionKey, ChildRecord, HandlerRef, InstanceKey, InstanceRecord, TimerKind};
 use crate::view::{View, continue_if};
 
 /// Maximum number of steps of each kind in the result.
@@ -27,10 +26,6 @@ const ROWS_MAX: usize = 1_000;
 /// The query reads no further activities after it has read this number of bytes, because activities contain their
 /// inputs.
 const ACTIVITY_BYTES: usize = 1 << 20;
-/// Maximum number of history events that the query reads.
-const EVENTS_MAX: u64 = 256;
-/// Approximate size of the history events that the query reads, in bytes.
-const EVENT_BYTES: u64 = 256 << 10;
 /// Maximum number of characters of a reason or an error message in the result.
 const TEXT_MAX: usize = 500;
 
@@ -183,7 +178,7 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     }
     // Entity calls and failed attempts have no rows, so they come from the end of the history.
     let (mut names, mut last_failures) = (BTreeMap::new(), None);
-    for event in last_events(view, at, record) {
+    for event in last_events_at_least(view, at, record, 1) {
         steps.add_event(&mut names, event);
         last_failures = steps.failures.clone().or(last_failures);
     }
@@ -193,16 +188,6 @@ pub(super) fn open_steps(view: &dyn View, at: &InstanceKey, record: &InstanceRec
     });
     steps.calls.truncate(STEPS_MAX);
     steps
-}
-
-/// Returns the last events of the history. Their number depends on the average size of the events.
-fn last_events(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> Vec<Bytes> {
-    let average = (record.history().bytes() / u64::from(record.history().events()).max(1)).max(1);
-    let count = (EVENT_BYTES / average).clamp(1, EVENTS_MAX) as u32;
-    let from = record.history().events().saturating_sub(count).min(record.history().last_chunk());
-    let mut events = Vec::new();
-    HistoryRows::of(at, record.generation()).read_events(view, from, &mut events);
-    events
 }
 
 impl OpenSteps {

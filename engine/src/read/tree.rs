@@ -6,6 +6,7 @@ use durahub_proto::wire::OrchestrationStatus;
 use durahub_proto::wire::history_event::EventType;
 use prost::Message as _;
 
+use super::history::last_row;
 use super::{
     EarlierGenerations, due_handler, earlier_generations, end_rules_of, has_work_to_drop, head,
 };
@@ -13,7 +14,7 @@ use crate::command::PurgeTarget;
 use crate::event::event_type;
 use crate::state::message::{ChildRef, ParentRef};
 use crate::state::tables::CHILDREN;
-use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord};
+use crate::state::{InstanceKey, InstanceRecord};
 use crate::view::View;
 
 /// Identifies an orchestration in a tree.
@@ -148,15 +149,9 @@ pub fn tree_node(
 
 /// Whether an ended orchestration was terminated together with its descendants. The events of the last turn tell this.
 fn was_terminated_recursively(view: &dyn View, at: &InstanceKey, record: &InstanceRecord) -> bool {
-    if record.status() != OrchestrationStatus::Terminated {
-        return false;
-    }
-    let last_turn =
-        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk());
-    last_turn.is_some_and(|row| {
-        ChunkEvents::of(row).any(|event| match event_type(&event) {
+    record.status() == OrchestrationStatus::Terminated
+        && last_row(view, at, record).any(|event| match event_type(&event) {
             Some(EventType::ExecutionTerminated(terminated)) => terminated.recurse,
             _ => false,
         })
-    })
 }

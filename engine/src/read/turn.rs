@@ -7,6 +7,7 @@ use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType;
 use durahub_proto::{Text, wire};
 
+use super::history::last_row;
 use super::inbox::{InboxEvents, before_backlog, inbox_through};
 use super::instance::{active, head};
 use super::speculation::{ExpectedEvent, hash_event};
@@ -15,7 +16,7 @@ use crate::event::{
     EventCategory, NO_ID, event_type, orchestrator_started, time_of, without_start,
 };
 use crate::state::keys::Raw;
-use crate::state::{ChunkEvents, HistoryRows, InstanceKey, InstanceRecord, Position, Request};
+use crate::state::{InstanceKey, InstanceRecord, Position, Request};
 use crate::view::{View, continue_if};
 
 /// A turn: the work item with which a worker continues an orchestration.
@@ -242,9 +243,7 @@ pub fn termination(view: &dyn View, at: &InstanceKey, now: i64) -> Option<Comman
     if !record.is_suspended() || record.steps().critical_section().is_some() {
         return None;
     }
-    let last_turn =
-        HistoryRows::of(at, record.generation()).row(view, record.history().last_chunk())?;
-    let reason = termination_output(ChunkEvents::of(last_turn))?;
+    let reason = termination_output(last_row(view, at, &record))?;
     let instances = vec![at.instance.clone()];
     let generation = Some(record.generation());
     Some(Command::ForceTerminate(ForceTerminate { hub: at.hub, instances, reason, generation }))

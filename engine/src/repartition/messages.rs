@@ -10,7 +10,7 @@ use super::{Repartition, Row};
 use crate::command::{COMMAND_SET, Deliver, Delivery};
 use crate::decide::deliver;
 use crate::read::{self, Query as _};
-use crate::state::message::{MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage};
+use crate::state::message::{MessageBody, TerminateChildrenMessage};
 use crate::state::tables::{DELIVERED, MOVED_MESSAGES, OUTBOX};
 use crate::state::{DeliveredRecord, InstanceKey, MessageRecord, Position};
 use crate::{Changes, Stamp, View};
@@ -100,18 +100,8 @@ impl Repartition {
         let children = children
             .filter(|it| self.old_partition_of(&InstanceKey::new(hub, &it.instance)) == receiver);
         let terminations = children.map(|child| {
-            let instance = message.children.parent.instance.clone();
-            let from = Some(ParentRef { instance, link: child.link });
-            let body = TerminateMessage {
-                output: message.output.clone(),
-                recurse: true,
-                from,
-                cancel: message.cancel.clone(),
-                no_handler: message.no_handler,
-                // Each new partition has a copy of the receipt. So none returns it, and the cancel waits for its whole grace.
-                receipt: None,
-            };
-            let body = Some(MessageBody::Terminate(body));
+            // Each new partition has a copy of the receipt. So none returns it, and the cancel waits for its whole grace.
+            let body = Some(MessageBody::Terminate(message.for_child(child.link, None)));
             MessageRecord { hub, instance: child.instance, body, ..Default::default() }
         });
         let rest = found.next.map(|after| {

@@ -242,7 +242,7 @@ impl<K: ReadKey, V: Value> Rows<K, V> {
 pub(crate) trait Value {
     /// # Panics
     ///
-    /// If the bytes are invalid. Only damaged storage or a defect of the program can cause this. The replica must stop,
+    /// If the bytes are invalid. Only damaged storage or a defect of the binary can cause this. The replica must stop,
     /// because it would diverge from the others.
     fn from_row(row: Bytes) -> Self;
 

@@ -268,6 +268,20 @@ pub(crate) struct TerminateChildrenMessage {
     pub(crate) no_handler: bool,
 }
 
+impl TerminateChildrenMessage {
+    /// Returns the termination for one of the children, with its share of the receipt.
+    pub(crate) fn for_child(&self, link: ChildRef, receipt: Option<Receipt>) -> TerminateMessage {
+        TerminateMessage {
+            output: self.output.clone(),
+            recurse: true,
+            from: Some(ParentRef { instance: self.children.parent.instance.clone(), link }),
+            cancel: self.cancel.clone(),
+            receipt,
+            no_handler: self.no_handler,
+        }
+    }
+}
+
 /// The new status of a handler. It goes to the instance that has ended, and from there to its parent.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct HandlerMessage {

@@ -1,6 +1,6 @@
 //! Stored records of timers. Each timer also has a row in an index by due time.
 
-use super::Operation;
+use super::{FORMAT, Operation};
 
 /// A timer that has not fired.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -36,6 +36,12 @@ pub struct TimerRecord {
     /// Whether it lasts as long as the parts into which the SDKs cut a long timer.
     #[prost(bool, tag = "9")]
     pub(crate) may_be_part: bool,
+}
+
+impl TimerRecord {
+    pub(crate) fn new(kind: TimerKind, due: i64) -> TimerRecord {
+        TimerRecord { format: FORMAT, kind: kind.into(), due, ..Default::default() }
+    }
 }
 
 /// What the timer does when it fires.

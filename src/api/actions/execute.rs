@@ -17,13 +17,9 @@ pub struct InstanceAction {
     pub request: ActionRequest,
 }
 
-pub struct ChangedInstance {
-    /// Differs from the requested id after a restart with a new id.
-    pub instance_id: String,
-}
-
 impl Operation for InstanceAction {
-    type Output = ChangedInstance;
+    /// The id of the instance. It differs from the requested id after a restart with a new id.
+    type Output = String;
 
     fn call(&self) -> (Call, String) {
         (self.request.action().info().call, self.id.clone())
@@ -36,16 +32,16 @@ impl Operation for InstanceAction {
         }
     }
 
-    fn final_subject(output: &ChangedInstance) -> &str {
-        &output.instance_id
+    fn final_subject(id: &Self::Output) -> &str {
+        id
     }
 
-    async fn execute(self, actor: Actor<'_>) -> Result<Done<ChangedInstance>, Status> {
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<String>, Status> {
         let hub = actor.view().await?;
         let found = hub.find_instance(&self.id).await?;
         let Instance { status, ending, .. } = found.ok_or_else(|| hub.no_instance(&self.id))?;
         let ending = ending.unwrap_or_default();
-        let mut done = Done::new(ChangedInstance { instance_id: self.id.clone() });
+        let mut done = Done::new(self.id.clone());
         let is_late_stop =
             actor.api.takes_late_stop(hub.id, &self.id, self.request.action()).await?;
         if is_late_stop {
@@ -88,8 +84,7 @@ impl Operation for InstanceAction {
             }
             ActionRequest::Reset(options) => done.warnings = api.reset(&hub, id, options).await?,
             ActionRequest::Restart(options) => {
-                done.output.instance_id =
-                    api.restart(hub.id, options.into_wire(id), false).await?.instance_id;
+                done.output = api.restart(hub.id, options.into_wire(id), false).await?.instance_id;
             }
             ActionRequest::Purge(options) => {
                 api.purge(hub.id, options.into_wire(id), None).boxed().await?;

@@ -42,12 +42,9 @@ pub struct CallEntity {
     pub key: Option<IdempotencyKey>,
 }
 
-pub struct QueuedCall {
-    pub call_id: String,
-}
-
 impl Operation for CallEntity {
-    type Output = QueuedCall;
+    /// The id of the call.
+    type Output = String;
 
     fn call(&self) -> (Call, String) {
         (Call::CallEntity, format!("{}, {}", self.id, self.operation))
@@ -57,11 +54,11 @@ impl Operation for CallEntity {
         input_warnings(&self.request.input)
     }
 
-    async fn execute(self, actor: Actor<'_>) -> Result<Done<QueuedCall>, Status> {
+    async fn execute(self, actor: Actor<'_>) -> Result<Done<String>, Status> {
         let hub = actor.view().await?.id;
         let input = self.request.input.map(Text::from);
         let call = actor.api.call_entity(hub, &self.id, self.operation, input, self.key);
-        Ok(Done::new(QueuedCall { call_id: call.boxed().await? }))
+        call.boxed().await.map(Done::new)
     }
 }
 

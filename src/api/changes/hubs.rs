@@ -23,7 +23,7 @@ impl Operation for CreateHub {
     }
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
-        actor.api.create_task_hub(actor.hub, &Default::default()).await.map(Done::new)
+        actor.api.create_task_hub(actor.hub, false).await.map(Done::new)
     }
 }
 
@@ -88,12 +88,8 @@ impl Operation for ChangeLimit {
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<()>, Status> {
         let hub = actor.view().await?;
-        actor
-            .api
-            .change_limit(&hub, self.target, self.change)
-            .boxed()
-            .await
-            .map(Done::with_warnings)
+        let warnings = actor.api.change_limit(&hub, self.target, self.change).boxed().await?;
+        Ok(Done::with_warnings(warnings))
     }
 }
 

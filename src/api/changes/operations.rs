@@ -1,6 +1,7 @@
 //! Operations on orchestrations, steps, schedules and jobs.
 
 use durahub_base::input::payload;
+use durahub_proto::own;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
@@ -12,9 +13,10 @@ use crate::endings::waivers::Waiver;
 use crate::instances::keyed_requests::IdempotencyKey;
 use crate::instances::starts::{EventRequest, StartRequest, StartedInstance, send_event, start};
 use crate::model::{
-    AddedRuns, ChangedStep, CreatedJob, JobRequest, JobState, RepairPreview, SentEvent,
+    AddedRuns, ChangedStep, CreatedJob, JobRequest, JobState, Overlap, RepairPreview, SentEvent,
     ServerScheduleChange, StepRequest,
 };
+use crate::status::unless_missing;
 
 #[derive(Clone, Debug)]
 pub struct StartInstance {
@@ -210,9 +212,31 @@ impl Operation for ChangeSchedule {
         [of_times, input_warnings(&settings.input)].concat()
     }
 
+    /// Only a trigger and a backfill return runs.
     async fn execute(self, actor: Actor<'_>) -> Result<Done<AddedRuns>, Status> {
-        let hub = actor.view().await?;
-        actor.api.change_server_schedule(&hub, self.name, self.change).await.map(Done::new)
+        let (api, hub, name) = (actor.api, actor.view().await?, self.name);
+        let mut runs = AddedRuns::default();
+        match self.change {
+            ServerScheduleChange::Put { mut settings, revision, is_paused } => {
+                if settings.overlap.is_none() {
+                    let stored = unless_missing(hub.server_schedule(&name).await)?;
+                    settings.overlap = stored.and_then(|it| it.settings.overlap);
+                }
+                let spec = Some((*settings).into());
+                let request = own::PutScheduleRequest { name, spec, revision, is_paused };
+                api.put_schedule(hub.id, request).await?;
+            }
+            ServerScheduleChange::Pause => api.pause_schedule(hub.id, &name, true).await?,
+            ServerScheduleChange::Resume => api.pause_schedule(hub.id, &name, false).await?,
+            ServerScheduleChange::Delete => api.delete_schedule(hub.id, &name).await?,
+            ServerScheduleChange::Trigger(overlap) => {
+                runs = api.trigger_schedule(hub.id, &name, overlap.map(Overlap::stored)).await?;
+            }
+            ServerScheduleChange::Backfill(request) => {
+                runs = api.backfill_schedule(hub.id, &name, &request).await?;
+            }
+        }
+        Ok(Done::new(runs))
     }
 }
 

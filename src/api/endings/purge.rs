@@ -17,11 +17,11 @@ use durahub_base::clock;
 use durahub_cluster::GroupId;
 use durahub_engine::command::{Purge, PurgeEntities, PurgeTarget, RequestKey};
 use durahub_engine::read::{
-    GetHead, GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
+    GetTreeNodes, ListFilter, ListInstances, ListOrder, TreeNode, TreeNodeRef,
 };
 use durahub_engine::state::{SkipReason, entity_id};
 use durahub_engine::time::nanos;
-use durahub_engine::{Command, HubId, InstanceKey, ListCursor, Reply, is_entity};
+use durahub_engine::{Command, HubId, ListCursor, Reply, is_entity};
 use durahub_proto::wire::OrchestrationStatus::{Completed, Failed, Terminated};
 use durahub_proto::wire::purge_instances_request::Request;
 use durahub_proto::{ErrorReason, wire};
@@ -155,9 +155,7 @@ impl Api {
     async fn wait_while_terminating(&self, hub: HubId, id: &str) -> Result<(), Status> {
         let until = Instant::now() + OWN_TERMINATION_TIMEOUT;
         while Instant::now() < until {
-            let query = GetHead { at: InstanceKey::new(hub, id), steps: false };
-            let record = read_partition(self.0.partitions.of(hub, id), query).await?.take_record();
-            if !record.is_some_and(|it| it.is_being_terminated()) {
+            if !self.record(hub, id).await?.is_some_and(|it| it.is_being_terminated()) {
                 break;
             }
             self.pause(TERMINATION_PAUSE).await?;
@@ -522,7 +520,7 @@ async fn propose_purge(partition: &Partition, command: Purge) -> Result<usize, S
     purged_count(propose(partition, Command::Purge(command)).await?)
 }
 
-fn purged_count(reply: Reply) -> Result<usize, Status> {
+pub(crate) fn purged_count(reply: Reply) -> Result<usize, Status> {
     match reply {
         Reply::Purged { count } => Ok(count as usize),
         other => Err(Status::internal(format!("unexpected reply: {other:?}"))),

@@ -6,12 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use durahub_engine::read::GetHead;
-use durahub_engine::{HubId, InstanceKey};
+use durahub_engine::HubId;
 use durahub_proto::wire;
 use futures::{StreamExt as _, stream};
 
-use crate::{Api, read_partition};
+use crate::Api;
 
 /// An owner whose partition does not answer within this time counts as running, so that entities stay readable.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,9 +27,8 @@ impl Api {
             return owners;
         }
         let read = |owner: String| async move {
-            let query = GetHead { at: InstanceKey::new(hub, &*owner), steps: false };
-            let mut head = read_partition(self.0.partitions.of(hub, &owner), query).await.ok()?;
-            head.take_record().is_none_or(|record| record.is_terminal()).then_some(owner)
+            let record = self.record(hub, &owner).await.ok()?;
+            record.is_none_or(|record| record.is_terminal()).then_some(owner)
         };
         let reads = stream::iter(owners).map(read).buffer_unordered(READS_AT_ONCE);
         let reads = reads.take_until(tokio::time::sleep(READ_TIMEOUT));

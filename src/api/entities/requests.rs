@@ -12,6 +12,7 @@ use durahub_proto::{Text, wire};
 use prost::Message as _;
 use tonic::{Response, Status};
 
+use crate::endings::purge::purged_count;
 use crate::instances::keyed_requests::{id_from_key, with_key};
 use crate::model::DeletedEntity;
 use crate::pages::{Slice, SliceQuery, page_size, wrong_token};
@@ -164,10 +165,7 @@ impl Api {
         let ids = ids.iter().filter_map(|id| entity_id(id));
         for (partition, instances) in self.group_by_partition(hub, ids, String::as_str) {
             let command = Command::PurgeEntities(PurgeEntities { hub, instances });
-            match crate::propose(&partition, command).await? {
-                Reply::Purged { count: purged } => count += purged as usize,
-                other => return Err(Status::internal(format!("unexpected reply: {other:?}"))),
-            }
+            count += purged_count(crate::propose(&partition, command).await?)?;
         }
         Ok(count)
     }

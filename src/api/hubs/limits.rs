@@ -168,13 +168,10 @@ impl Api {
     ) -> Option<String> {
         let view = self.view(hub_name, false).await.ok()?;
         let known = match kind {
-            own::WorkKind::Orchestrator => timeout(REPORT_TIME, view.counts().boxed())
-                .await
-                .ok()?
-                .ok()?
-                .by_name
-                .into_keys()
-                .collect(),
+            own::WorkKind::Orchestrator => {
+                let counts = timeout(REPORT_TIME, view.counts().boxed()).await.ok()?.ok()?;
+                counts.by_name.into_keys().collect()
+            }
             _ => timeout(REPORT_TIME, view.read_report().boxed()).await.ok()?.known_names,
         };
         unknown_name(name, &known, true)

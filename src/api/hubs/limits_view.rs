@@ -24,15 +24,9 @@ impl LimitTarget {
     pub fn new(kind: &str, name: &str, per_tag: &str) -> Result<LimitTarget, Status> {
         let kinds = [own::WorkKind::Activity, own::WorkKind::Orchestrator, own::WorkKind::Entity];
         let index = choice::one_of(kind, &[0, 1, 2], |index| Self::KINDS[index]);
-        let kind = kinds
-            [index.map_err(|remedy| Status::invalid_argument(format!("kind: {remedy}")))?]
-        .into();
-        Ok(LimitTarget(own::Limit {
-            kind,
-            name: name.to_owned(),
-            per_tag: per_tag.to_owned(),
-            ..Default::default()
-        }))
+        let index = index.map_err(|remedy| Status::invalid_argument(format!("kind: {remedy}")))?;
+        let (kind, name, per_tag) = (kinds[index].into(), name.to_owned(), per_tag.to_owned());
+        Ok(LimitTarget(own::Limit { kind, name, per_tag, ..Default::default() }))
     }
 
     pub fn kind(&self) -> &'static str {

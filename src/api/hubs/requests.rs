@@ -6,7 +6,7 @@ use durahub_cluster::AdmissionClass;
 use durahub_engine::command::{ClearHub, CreateHub, DeleteHub, SetFrozen};
 use durahub_engine::state::HubRecord;
 use durahub_engine::{Command, HubId, Reply, read};
-use durahub_proto::{ErrorReason, wire};
+use durahub_proto::ErrorReason;
 use durahub_runtime::partition::state_machine::EngineView;
 use durahub_runtime::partition::state_machine::VersionGate as _;
 use durahub_runtime::policy::handlers::is_handler;
@@ -62,7 +62,7 @@ impl Api {
                 }
                 match class {
                     // Task hubs from the configuration are no news to the operator, so `debug` is enough.
-                    AdmissionClass::Always => {
+                    AdmissionClass::Always if !recreate => {
                         tracing::debug!(hub = name, id, "task hub created")
                     }
                     _ => {
@@ -137,13 +137,9 @@ impl Api {
         hub.map_err(status::from_cluster_error)
     }
 
-    pub async fn create_task_hub(
-        &self,
-        name: &str,
-        request: &wire::CreateTaskHubRequest,
-    ) -> Result<(), Status> {
+    pub async fn create_task_hub(&self, name: &str, recreate: bool) -> Result<(), Status> {
         self.check_hub_calls()?;
-        self.create_hub_for_client(name, request.recreate_if_exists).await.map(drop)
+        self.create_hub_for_client(name, recreate).await.map(drop)
     }
 
     /// Deletes a task hub. Clients can use its name for a new task hub at once. The instances of the deleted task hub
@@ -193,13 +189,11 @@ impl Api {
                     "a task hub has at most {RULES_MAX} times for entities; remove one with the value default, or combine names with *")));
         }
         let has_handlers = change.values.keys().any(|name| is_handler(name));
-        let mut warnings =
-            Box::pin(self.view(name, false).await?.misspelt_entities(&change.values)).await;
+        let view = self.view(name, false).await?;
+        let mut warnings = Box::pin(view.misspelt_entities(&change.values)).await;
         if has_handlers {
             Api::check_handlers(settings, &mut change.values)?;
-            warnings.extend(
-                Box::pin(self.view(name, false).await?.misspelt_handlers(&change.values)).await,
-            );
+            warnings.extend(Box::pin(view.misspelt_handlers(&change.values)).await);
         }
         let is_frozen = change.values.get(FROZEN).map(|value| !value.is_empty());
         let command = match change.values.is_empty() {

@@ -16,15 +16,14 @@ use durahub_runtime::partition::state_machine::EngineView;
 use durahub_runtime::policy::handlers::{Handlers, is_handler};
 use durahub_runtime::policy::hub_settings::HUB_SETTINGS;
 use durahub_runtime::policy::{InstancePolicy, idle_entities};
-use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
+use crate::Api;
 use crate::instances::list::StateDetail;
 use crate::model::{HubView, InstanceStatus, SeriesRange, Time};
 use crate::pages::PAGE_MAX;
-use crate::{Api, read_partition};
 
 /// Maximum number of pages that the node reads to group failures.
 const FAILURE_PAGES: usize = 10;
@@ -272,15 +271,8 @@ impl HubView {
     }
 
     pub async fn counts(&self) -> Result<HubCounts, Status> {
-        let reads = self
-            .api
-            .0
-            .partitions
-            .all()
-            .iter()
-            .map(|it| read_partition(it, GetCounts { hub: self.id }));
         let mut counts = HubCounts { is_complete: true, ..Default::default() };
-        for answer in try_join_all(reads).await? {
+        for answer in self.api.read_all(GetCounts { hub: self.id }).await? {
             counts.is_complete &= answer.is_complete;
             counts.held += answer.held;
             counts.total.add_record(answer.total);

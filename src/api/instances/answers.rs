@@ -5,7 +5,7 @@ use std::time::Duration;
 use durahub_base::admission::throttle::RequestReservation;
 use durahub_engine::InstanceKey;
 use durahub_engine::command::DeliveredAnswer;
-use durahub_engine::read::{GetHead, GetRequestKey, GetState};
+use durahub_engine::read::{GetRequestKey, GetState};
 use durahub_engine::state::{KeyKind, KeyRecord};
 use durahub_proto::ErrorReason;
 use futures::FutureExt as _;
@@ -99,9 +99,7 @@ impl HubView {
         let read = async {
             let instance = self.instance(id).await?;
             let Some(run) = run else { return Ok(Some(instance)) };
-            let query = GetHead { at: InstanceKey::new(self.id, id), steps: false };
-            match read_partition(self.api.0.partitions.of(self.id, id), query).await?.take_record()
-            {
+            match self.api.record(self.id, id).await? {
                 Some(record) if run.is_current(&record) => Ok(Some(instance)),
                 _ => self.result(id, Some(run), time).await,
             }

@@ -31,12 +31,6 @@ pub(crate) enum StateDetail {
     Payloads,
 }
 
-impl StateDetail {
-    fn requested(payloads: bool) -> StateDetail {
-        if payloads { StateDetail::Payloads } else { StateDetail::NoPayloads }
-    }
-}
-
 /// An orchestration in a list. It is a message, because a page is limited by the size of its entries.
 #[derive(Clone, prost::Message)]
 pub(crate) struct ListRow {
@@ -111,7 +105,8 @@ impl Api {
         let token = query.continuation_token.as_ref();
         let after = PageToken::parse("query.continuationToken", token, order)?;
         let reserved = self.reserve_response(reservation).await?;
-        let detail = StateDetail::requested(query.fetch_inputs_and_outputs);
+        let payloads = query.fetch_inputs_and_outputs;
+        let detail = if payloads { StateDetail::Payloads } else { StateDetail::NoPayloads };
         let page =
             self.read_states::<wire::OrchestrationState>(list, false, after, count, detail).await?;
         page.check_size(self.send_limit(reservation), |it| &it.instance_id)?;

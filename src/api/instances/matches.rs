@@ -12,7 +12,7 @@ use durahub_engine::read::{
 use durahub_proto::wire::OrchestrationStatus;
 use durahub_runtime::policy::hub_settings::{KEEP_GENERATIONS, kept_generations};
 use futures::FutureExt as _;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::Status;
@@ -84,7 +84,7 @@ impl HubView {
         }
         let mut count = 0;
         for _ in 0..pages {
-            let _search = self.shared().searches.acquire().await;
+            let _search = self.api.0.search_slots.acquire().await;
             let query = ListInstances { list: list.clone(), ..Default::default() };
             let page = self.api.read_page(query, after, PAGE_MAX).boxed().await?;
             (count, after) = (count + page.entries.len() as u64, page.next);
@@ -98,8 +98,7 @@ impl HubView {
     /// Returns `None` if the stored counts cannot answer.
     async fn count_by_name(&self, list: &ListFilter) -> Result<Option<u64>, Status> {
         let Some(query) = CountByName::of(list) else { return Ok(None) };
-        let reads = self.api.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
-        Ok(try_join_all(reads).await?.into_iter().map(|it| it.count).sum())
+        Ok(self.api.read_all(query).await?.into_iter().map(|it| it.count).sum())
     }
 
     /// Counts the ended instances, the replaced runs and the entities that retention would purge at once because these settings shorten it.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use durahub_base::clock::rough_duration;
 use durahub_engine::command::EndBackoffs;
-use durahub_engine::read::{self, ListRetries, RetriedStep, RetryProgress};
+use durahub_engine::read::{ListRetries, RetriedStep, RetryProgress};
 use durahub_engine::state::NamePattern;
 use durahub_engine::{Command, HubId};
-use durahub_runtime::partition::state_machine::{EngineView, Partition};
+use durahub_runtime::partition::state_machine::Partition;
 use durahub_runtime::policy::retries::has_rule;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -92,17 +92,13 @@ pub struct LongRetries {
 impl HubView {
     /// Whether a limit of the task hub lets the server retry activities.
     pub fn has_retry_rule(&self) -> bool {
-        let metadata = &self.api.0.metadata;
-        let limits =
-            metadata.read_stale(|rows| read::work_limits(&EngineView(rows)).remove(&self.id));
-        limits.is_some_and(|it| has_rule(&it))
+        has_rule(&self.known_limits())
     }
 
     /// Returns the names whose activities have failed for a long time, the oldest first. Reads one page of each partition.
     pub(crate) async fn long_retries(&self) -> Result<Vec<LongRetries>, Status> {
         let query = ListRetries { hub: self.id, through: Time::now().0 - LONG_RETRY, after: None };
-        let reads = self.api.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
-        let pages = try_join_all(reads).await?;
+        let pages = self.api.read_all(query).await?;
         let has_more = pages.iter().any(|page| page.has_more);
         let mut names = BTreeMap::<String, LongRetries>::new();
         for activity in pages.into_iter().flat_map(|page| page.activities) {

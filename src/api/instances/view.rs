@@ -38,7 +38,9 @@ const BUSY_ITEMS_PER_SECOND: f64 = 1000.0;
 const BUSY_PAUSE_PER_ROW: Duration = Duration::from_micros(200);
 
 /// Status of an orchestration.
-#[derive(Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Debug, Serialize, ToSchema, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum,
+)]
 #[serde(rename_all = "camelCase")]
 pub enum InstanceStatus {
     Pending,
@@ -73,7 +75,7 @@ impl InstanceStatus {
         self >= Self::Completed
     }
 
-    pub(crate) fn wire(self) -> OrchestrationStatus {
+    pub fn wire(self) -> OrchestrationStatus {
         use OrchestrationStatus::{Completed, Failed, Pending, Running, Suspended, Terminated};
         [Pending, Running, Suspended, Completed, Failed, Terminated][self as usize]
     }
@@ -321,14 +323,9 @@ impl HubView {
     ) -> Result<usize, Status> {
         let mut list = self.parse_filter(query, Time::now())?;
         list.from = list.from.max(Some(newest.0.saturating_add(1)));
-        let _search = self.shared().searches.acquire().await;
-        Ok(self
-            .api
-            .read_page(ListInstances { list, ..Default::default() }, None, limit)
-            .boxed()
-            .await?
-            .entries
-            .len())
+        let _search = self.api.0.search_slots.acquire().await;
+        let query = ListInstances { list, ..Default::default() };
+        Ok(self.api.read_page(query, None, limit).boxed().await?.entries.len())
     }
 
     pub(crate) fn parse_filter(&self, query: &str, now: Time) -> Result<ListFilter, Status> {
@@ -365,7 +362,7 @@ impl HubView {
         limit: usize,
         detail: StateDetail,
     ) -> Result<Page<ListRow>, Status> {
-        let search = self.shared().searches.acquire().await;
+        let search = self.api.0.search_slots.acquire().await;
         let began = Instant::now();
         let page =
             self.api.read_states(list.clone(), newest_first, after, limit, detail).boxed().await?;

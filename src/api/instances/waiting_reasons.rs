@@ -248,8 +248,9 @@ impl Api {
         // The first state belongs to the next turn.
         let leases =
             activities.iter().zip(states.items.iter().skip(1)).filter_map(|(activity, state)| {
-                let worker = workers
-                    .and_then(|workers| Some(workers.get(&(state.run, state.stream))?.0.clone()));
+                let worker = workers.and_then(|workers| {
+                    Some(workers.get(&(state.boot_id, state.stream))?.0.clone())
+                });
                 let state = match state.phase() {
                     ItemPhase::Unspecified => return None,
                     ItemPhase::Leased if state.since > 0 => {
@@ -271,7 +272,7 @@ impl Api {
         {
             for worker in report.into_iter().flat_map(|report| report.workers) {
                 let name = if worker.name.is_empty() { worker.address } else { worker.name };
-                names.insert((worker.run, worker.stream), (name, Some(node)));
+                names.insert((worker.boot_id, worker.stream), (name, Some(node)));
             }
         }
         names
@@ -375,13 +376,13 @@ impl WorkStates<'_> {
             reason.kind = WaitingFor::Result;
             reason.since = Some(Time(state.since));
             let time = for_time(state.since);
-            match self.workers.and_then(|workers| workers.get(&(state.run, state.stream))) {
+            match self.workers.and_then(|workers| workers.get(&(state.boot_id, state.stream))) {
                 Some((worker, node)) => {
                     let node = node.map(|it| format!(" (node {it})")).unwrap_or_default();
                     reason.text = format!("{worker}{node} has been executing {what}{time}.");
                     reason.worker = Some(worker.clone());
                 }
-                None if state.run == 0 => {
+                None if state.boot_id == 0 => {
                     reason.text = format!("The worker that executed {what} has disconnected.");
                 }
                 None => reason.text = format!("A worker has been executing {what}{time}."),
@@ -402,7 +403,7 @@ impl WorkStates<'_> {
                     reason.text +=
                         &format!(" Without a result, it is sent again {}.", at_time(until));
                 }
-                None if state.run == 0 => reason.text += " Another worker gets the work soon.",
+                None if state.boot_id == 0 => reason.text += " Another worker gets the work soon.",
                 None => {}
             }
             return reason;

@@ -11,7 +11,6 @@ use durahub_engine::state::{
 use durahub_engine::{Command, InstanceKey, Reply};
 use durahub_proto::ErrorReason;
 use durahub_proto::wire::OrchestrationState;
-use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
@@ -345,9 +344,7 @@ impl HubView {
         let query = GetJobs { hub: self.id, number };
         // The records come first, so that a finished job always has its final progress.
         let records = read_partition(&self.api.0.metadata, query).await?.jobs;
-        let parts =
-            try_join_all(self.api.0.partitions.all().iter().map(|it| read_partition(it, query)))
-                .await?;
+        let parts = self.api.read_all(query).await?;
         let jobs = records.into_iter().rev().map(|record| {
             let progress: Vec<_> =
                 parts.iter().filter_map(|part| part.progress.get(&record.number)).collect();

@@ -20,7 +20,6 @@ use durahub_proto::ErrorReason;
 use durahub_runtime::partition::state_machine::EngineView;
 use prost_types::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use tokio::sync::Semaphore;
 use tonic::Status;
 use utoipa::ToSchema;
 
@@ -82,9 +81,8 @@ pub struct HubView {
 }
 
 /// State that the reads of all callers share.
+#[derive(Default)]
 pub(crate) struct SharedReads {
-    /// Limits the searches that run at the same time. The lists of the SDKs keep the other half of the page slots.
-    pub(crate) searches: Semaphore,
     pub(crate) steps: StepCache,
     pub(crate) reports: Cache<HubId, HubReport>,
     pub(crate) troubled_names: Cache<HubId, Vec<NameHealth>>,
@@ -98,26 +96,6 @@ pub(crate) struct SharedReads {
     pub(crate) match_counts: Cache<(HubId, String), Count>,
     /// Hashes versions, so that they do not reveal the activity of other task hubs.
     hasher: RandomState,
-}
-
-impl Default for SharedReads {
-    fn default() -> SharedReads {
-        SharedReads {
-            searches: Semaphore::new(super::pages::PAGES_AT_ONCE / 2),
-            steps: StepCache::default(),
-            reports: Cache::default(),
-            troubled_names: Cache::default(),
-            newest_failures: Cache::default(),
-            all_failures: BackgroundCache::default(),
-            schedule_gaps: Cache::default(),
-            old_locks: Cache::default(),
-            held: Cache::default(),
-            long_retries: Cache::default(),
-            event_names: Cache::default(),
-            match_counts: Cache::default(),
-            hasher: RandomState::new(),
-        }
-    }
 }
 
 impl Api {

@@ -293,7 +293,7 @@ impl HubView {
         Ok(CheckedStep { run, number: number as u32, retry_note, unawaited, event: None })
     }
 
-    /// Shows what [`HubView::control_step`] would do beside the change of the step itself.
+    /// Shows what [`Api::control_step`] would do beside the change of the step itself.
     pub async fn preview_step(
         &self,
         id: &str,

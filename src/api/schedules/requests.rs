@@ -10,7 +10,6 @@ use durahub_engine::state::{PlannedRun, WAITING_RUNS_MAX};
 use durahub_engine::{Command, HubId, InstanceKey, Rejection, Reply};
 use durahub_proto::own::{self, Overlap};
 use durahub_proto::wire;
-use futures::future::try_join_all;
 use prost::Message as _;
 use tonic::Status;
 
@@ -31,28 +30,15 @@ impl Api {
     pub(crate) async fn put_schedule(
         &self,
         hub: HubId,
-        request: own::PutScheduleRequest,
+        mut request: own::PutScheduleRequest,
     ) -> Result<(), Status> {
-        let spec =
-            cron::normalize(request.spec.unwrap_or_default()).map_err(Status::invalid_argument)?;
-        let (name, request) =
-            (request.name.clone(), own::PutScheduleRequest { spec: Some(spec.clone()), ..request });
+        let (name, spec) = (request.name.clone(), request.spec.take().unwrap_or_default());
+        let spec = cron::normalize(spec).map_err(Status::invalid_argument)?;
         self.check_schedule(&name, &spec).map_err(Status::invalid_argument)?;
-        self.check_run_ids(&name)?;
         self.0.dispatch.task_queue_tag().check(hub, &spec.tags);
-        self.change_schedule(
-            hub,
-            &name,
-            Command::PutSchedule(PutSchedule { hub, request }),
-            "schedule stored",
-        )
-        .await
-        .map(drop)
-    }
-
-    pub(crate) fn check_run_ids(&self, name: &str) -> Result<(), Status> {
-        let longest = PlannedRun { time: MILLISECOND, is_manual: true }.instance_id(name);
-        self.check_id("name, with the time of a run", &longest)
+        request.spec = Some(spec);
+        let command = Command::PutSchedule(PutSchedule { hub, request });
+        self.change_schedule(hub, &name, command, "schedule stored").await.map(drop)
     }
 
     pub(crate) fn check_schedule(
@@ -94,7 +80,10 @@ impl Api {
             tags: spec.tags.clone(),
             ..Default::default()
         })?;
-        Calendar::new(spec)?.check_dates(self.now())
+        Calendar::new(spec)?.check_dates(self.now())?;
+        let longest = PlannedRun { time: MILLISECOND, is_manual: true }.instance_id(name);
+        let checked = self.check_id("name, with the time of a run", &longest);
+        checked.map_err(|status| status.message().to_owned())
     }
 
     /// Proposes a command for a schedule, and logs the change.
@@ -151,8 +140,7 @@ impl Api {
     ) -> Result<Items<own::Schedule>, Status> {
         let query =
             GetSchedules { hub, name: excerpt(after).to_owned(), limit: Some(count as u32 + 1) };
-        let parts = self.0.partitions.all().iter().map(|it| read_partition(it, query.clone()));
-        let parts = try_join_all(parts).await?;
+        let parts = self.read_all(query).await?;
         let mut all: Vec<_> = parts.into_iter().flat_map(|it| it.schedules).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         let (mut page, mut bytes) = (Items::<own::Schedule>::from(Vec::new()), 0);
@@ -190,31 +178,25 @@ impl Api {
     pub(crate) async fn trigger_schedule(
         &self,
         hub: HubId,
-        name: String,
+        name: &str,
         overlap: Option<Overlap>,
     ) -> Result<AddedRuns, Status> {
         let runs =
             vec![PlannedRun { time: self.now() / MILLISECOND * MILLISECOND, is_manual: true }];
-        self.add_runs(AddRuns {
-            at: InstanceKey::new(hub, name),
-            runs,
-            overlap: overlap.map(Into::into),
-        })
-        .await
+        self.add_runs(hub, name, runs, overlap).await
     }
 
     pub(crate) async fn backfill_schedule(
         &self,
         hub: HubId,
-        name: String,
+        name: &str,
         request: &BackfillRequest,
     ) -> Result<AddedRuns, Status> {
-        let runs = self.planned_runs(hub, &name, request).await?;
-        let overlap = Some(if request.at_once { Overlap::Allow } else { Overlap::Wait }.into());
+        let runs = self.planned_runs(hub, name, request).await?;
+        let overlap = if request.at_once { Overlap::Allow } else { Overlap::Wait };
         let planned = runs.len() as u32;
-        let runs = self.without_existing(hub, &name, runs).await?;
-        let added =
-            self.add_runs(AddRuns { at: InstanceKey::new(hub, name), runs, overlap }).await?;
+        let runs = self.without_existing(hub, name, runs).await?;
+        let added = self.add_runs(hub, name, runs, Some(overlap)).await?;
         let existing = planned - added.started - added.waiting - added.skipped;
         Ok(AddedRuns { existing, ..added })
     }
@@ -261,13 +243,17 @@ impl Api {
         Ok(runs)
     }
 
-    async fn add_runs(&self, command: AddRuns) -> Result<AddedRuns, Status> {
-        let InstanceKey { hub, instance: name } = command.at.clone();
-        let instance_id = command.runs.first().map(|run| run.instance_id(&name));
-        match self
-            .change_schedule(hub, &name, Command::AddRuns(command), "runs added to the schedule")
-            .await?
-        {
+    async fn add_runs(
+        &self,
+        hub: HubId,
+        name: &str,
+        runs: Vec<PlannedRun>,
+        overlap: Option<Overlap>,
+    ) -> Result<AddedRuns, Status> {
+        let instance_id = runs.first().map(|run| run.instance_id(name));
+        let (at, overlap) = (InstanceKey::new(hub, name), overlap.map(i32::from));
+        let command = Command::AddRuns(AddRuns { at, runs, overlap });
+        match self.change_schedule(hub, name, command, "runs added to the schedule").await? {
             Reply::Runs { started, waiting, skipped } => {
                 Ok(AddedRuns { started, waiting, skipped, instance_id, existing: 0 })
             }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use durahub_base::clock::exact_duration;
 use durahub_base::input::choice::deserialize_by_name;
 use durahub_base::input::{cron, payload};
 use durahub_engine::calendar::Calendar;
@@ -10,9 +11,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use utoipa::ToSchema;
 
-use crate::Api;
 use crate::model::{HubView, InstanceStatus, Items, Time};
-use crate::status::unless_missing;
 
 /// Number of times in a preview.
 const PREVIEWED_TIMES: usize = 5;
@@ -73,7 +72,7 @@ impl Overlap {
         self.stored().name()
     }
 
-    fn stored(self) -> own::Overlap {
+    pub(crate) fn stored(self) -> own::Overlap {
         own::Overlap::ALL[self as usize]
     }
 }
@@ -152,6 +151,15 @@ pub struct SchedulePreview {
 }
 
 impl ScheduleSettings {
+    /// The cron expressions and the intervals, for people.
+    pub fn times(&self) -> String {
+        let zone = self.zone.as_deref().unwrap_or_default();
+        let crons = self.cron.iter().map(|cron| format!("{cron} ({zone})"));
+        let intervals =
+            self.every_seconds.iter().map(|it| format!("every {}", exact_duration(*it)));
+        crons.chain(intervals).collect::<Vec<_>>().join("; ")
+    }
+
     /// An answer names the default zone and the default time for catching up. Without them, the settings are as they were sent.
     pub fn without_defaults(mut self) -> ScheduleSettings {
         let defaults = own::ScheduleSpec::default();
@@ -292,41 +300,6 @@ impl HubView {
             existing: omitted.existing,
             gap: schedule.gap.map(ScheduleGap::from),
         }
-    }
-}
-
-impl Api {
-    /// Only a trigger and a backfill return runs.
-    pub(crate) async fn change_server_schedule(
-        &self,
-        hub: &HubView,
-        name: String,
-        change: ServerScheduleChange,
-    ) -> Result<AddedRuns, Status> {
-        match change {
-            ServerScheduleChange::Put { mut settings, revision, is_paused } => {
-                if settings.overlap.is_none() {
-                    let stored = unless_missing(hub.server_schedule(&name).await)?;
-                    settings.overlap = stored.and_then(|it| it.settings.overlap);
-                }
-                let spec = Some((*settings).into());
-                self.put_schedule(
-                    hub.id,
-                    own::PutScheduleRequest { name, spec, revision, is_paused },
-                )
-                .await?;
-            }
-            ServerScheduleChange::Pause => self.pause_schedule(hub.id, &name, true).await?,
-            ServerScheduleChange::Resume => self.pause_schedule(hub.id, &name, false).await?,
-            ServerScheduleChange::Delete => self.delete_schedule(hub.id, &name).await?,
-            ServerScheduleChange::Trigger(overlap) => {
-                return self.trigger_schedule(hub.id, name, overlap.map(Overlap::stored)).await;
-            }
-            ServerScheduleChange::Backfill(request) => {
-                return self.backfill_schedule(hub.id, name, &request).await;
-            }
-        }
-        Ok(AddedRuns::default())
     }
 }
 

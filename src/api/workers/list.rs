@@ -42,8 +42,8 @@ pub(super) fn merge(reports: &[(u64, Option<WorkerReport>)]) -> Work {
             report.queues.iter().map(|it| it.leased).sum::<u64>();
         workers.extend(report.workers.iter().map(|worker| (*node, worker)));
         for load in &report.loads {
-            silent.extend(load.is_silent.then_some((load.run, load.stream)));
-            let sum = leased.entry((load.run, load.stream)).or_default();
+            silent.extend(load.is_silent.then_some((load.boot_id, load.stream)));
+            let sum = leased.entry((load.boot_id, load.stream)).or_default();
             sum.iter_mut().zip(&load.leased).for_each(|(sum, count)| *sum += count);
         }
         unclaimed.extend(&report.unclaimed);
@@ -56,8 +56,8 @@ pub(super) fn merge(reports: &[(u64, Option<WorkerReport>)]) -> Work {
             work.omitted_workers += 1;
             continue;
         }
-        let used = leased.get(&(worker.run, worker.stream)).copied().unwrap_or_default();
-        let is_silent = silent.contains(&(worker.run, worker.stream));
+        let used = leased.get(&(worker.boot_id, worker.stream)).copied().unwrap_or_default();
+        let is_silent = silent.contains(&(worker.boot_id, worker.stream));
         work.workers.push(describe(node, worker, used, is_silent));
     }
     Work { unclaimed: merge_unclaimed(unclaimed, &work.workers), ..work }
@@ -121,14 +121,14 @@ mod tests {
     #[test]
     fn reports_of_several_nodes_are_merged() {
         let worker = |name: &str, stream| ConnectedWorker {
-            run: 1,
+            boot_id: 1,
             stream,
             name: name.into(),
             capacity: vec![10, 20, 30],
             ..Default::default()
         };
         let load = |stream, leased: [u32; 3]| StreamLoad {
-            run: 1,
+            boot_id: 1,
             stream,
             leased: leased.into(),
             is_silent: false,

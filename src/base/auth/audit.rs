@@ -31,7 +31,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_UNAUTHENTICATED_PER_SECOND: u32 = 10;
 
 /// Content of an audit line.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AuditEntry<'a> {
     /// Name of the caller and kind of its credentials. `None` for an unauthenticated caller.
     pub(crate) who: Option<(&'a str, &'a str)>,
@@ -151,10 +151,9 @@ impl AuditLog {
             from: "retention",
             what: "RemoveInstances",
             hub,
-            subject: "",
             allowed: true,
-            code: None,
             removed: &by_status.into_iter().collect::<Vec<_>>(),
+            ..Default::default()
         });
     }
 

@@ -100,25 +100,16 @@ fn is_secret(key: &Jwk) -> bool {
     matches!(key.algorithm, jsonwebtoken::jwk::AlgorithmParameters::OctetKey(_))
 }
 
-/// Checks a token and returns its content.
-#[cfg(any(test, feature = "testing"))]
-pub fn check(
-    token: &str,
-    keys: &KeySet,
-    settings: &JwtSettings,
-) -> Result<ValidToken, Unauthenticated> {
-    check_with(token, keys, settings, Expiry::Checked)
-}
-
 /// Whether an expired token is refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Expiry {
+pub enum Expiry {
     Checked,
     /// The call is open already, and its token was valid at its beginning.
     Ignored,
 }
 
-pub(super) fn check_with(
+/// Checks a token and returns its content.
+pub fn check(
     token: &str,
     keys: &KeySet,
     settings: &JwtSettings,
@@ -149,9 +140,7 @@ pub(super) fn check_with(
         if !is_usable {
             continue;
         }
-        let Some(decoding_key) = DecodingKey::from_jwk(key).ok() else {
-            continue;
-        };
+        let Ok(decoding_key) = DecodingKey::from_jwk(key) else { continue };
         match decode::<Map<String, Value>>(token, &decoding_key, &validation) {
             Ok(data) => return claims(data.claims, settings),
             Err(error) => last_error = wrong(reason(error.kind())),
@@ -170,15 +159,13 @@ fn claims(
     }
     let mut names =
         settings.name_claim.split(',').filter_map(|claim| claims.get(claim.trim())?.as_str());
-    let name = names.find(|name| !name.is_empty()).unwrap_or_default();
-    if name.is_empty() {
+    let Some(name) = names.find(|name| !name.is_empty()).map(str::to_owned) else {
         let text = format!(
             "the token has no claim {} with the name of its holder; an unverified email does not count",
             settings.name_claim
         );
         return Err(Unauthenticated::Invalid(text));
-    }
-    let name = name.to_owned();
+    };
     let ends = claims.get("exp").and_then(Value::as_f64).unwrap_or_default()
         + settings.clock_skew.as_secs_f64();
     // The limit of 9e9 seconds (the year 2255) keeps the nanoseconds within an `i64`.
@@ -223,12 +210,15 @@ mod tests {
         let keys = KeySet::parse(VECTORS.as_bytes()).unwrap();
         let tokens = |kind: &str| vectors[kind].as_object().unwrap().clone();
         for (name, token) in tokens("good") {
-            let claims = check(token.as_str().unwrap(), &keys, &settings());
+            let claims = check(token.as_str().unwrap(), &keys, &settings(), Expiry::Checked);
             let claims = claims.unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!((claims.name.as_str(), claims.expires), ("ci", 4_102_444_860_000_000_000));
         }
         for (name, token) in tokens("bad") {
-            assert!(check(token.as_str().unwrap(), &keys, &settings()).is_err(), "{name}");
+            assert!(
+                check(token.as_str().unwrap(), &keys, &settings(), Expiry::Checked).is_err(),
+                "{name}"
+            );
         }
         assert_eq!((tokens("good").len(), tokens("bad").len()), (10, 13));
     }
@@ -240,7 +230,10 @@ mod tests {
         let token = vectors["good"]["ES256"].as_str().unwrap().to_owned();
         vectors["keys"].as_array_mut().unwrap().retain(|key| key["kid"] != "p256");
         let keys = KeySet::parse(vectors.to_string().as_bytes()).unwrap();
-        assert_eq!(check(&token, &keys, &settings()).err(), Some(Unauthenticated::UnknownKey));
+        assert_eq!(
+            check(&token, &keys, &settings(), Expiry::Checked).err(),
+            Some(Unauthenticated::UnknownKey)
+        );
     }
 
     #[test]

@@ -252,18 +252,16 @@ impl Authorizer {
         }
         if let Some(keys) = issuer.download_keys().await {
             let mut state = self.0.state.write();
-            let LoadedRules { tokens, rules, issuers, session_key, .. } = &**state;
-            let (tokens, rules, mut issuers, session_key) =
-                (tokens.clone(), rules.clone(), issuers.clone(), session_key.clone());
+            let mut issuers = state.issuers.clone();
             for same in issuers.iter_mut().filter(|it| it.settings.keys == issuer.settings.keys) {
                 same.keys = Some(keys.clone());
             }
             // The cache of valid tokens is emptied, because the issuer may have withdrawn an old key.
             *state = Arc::new(LoadedRules {
-                tokens,
-                rules,
+                tokens: state.tokens.clone(),
+                rules: state.rules.clone(),
                 issuers,
-                session_key,
+                session_key: state.session_key.clone(),
                 valid_tokens: Mutex::default(),
             });
             drop(state);
@@ -277,8 +275,7 @@ impl Authorizer {
         let (state, sessions) = (self.0.state.read().clone(), self.0.settings.sessions.as_ref()?);
         let issuer = state.issuers.iter().find(|it| it.own.is_none())?;
         let token =
-            jwt::check_with(id_token, issuer.keys.as_ref()?, &issuer.settings, Expiry::Checked)
-                .ok()?;
+            jwt::check(id_token, issuer.keys.as_ref()?, &issuer.settings, Expiry::Checked).ok()?;
         let expires = self.0.clock.now() + sessions.time.as_nanos() as i64;
         let session = Session {
             name: token.name,
@@ -372,7 +369,7 @@ impl Authorizer {
             .ok_or_else(|| wrong("the token is unknown"))?;
         let keys = issuer.keys.as_ref().ok_or(Unauthenticated::NoKeys)?;
         let ValidToken { name, claims, expires } =
-            jwt::check_with(token, keys, &issuer.settings, expiry)?;
+            jwt::check(token, keys, &issuer.settings, expiry)?;
         let rules = issuer.own.as_ref().map_or(&state.rules, |(_, rules)| rules);
         let grants = rules.grants_for(&name, &rules.met_conditions(&claims));
         let name =
@@ -492,11 +489,9 @@ impl Authorizer {
                 who: identity.map(|identity| (identity.name.as_str(), identity.kind.name())),
                 from: "peer port",
                 what: method,
-                hub: "",
                 subject,
                 allowed: decision.is_ok(),
-                code: None,
-                removed: &[],
+                ..Default::default()
             });
         }
         decision

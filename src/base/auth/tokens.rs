@@ -13,8 +13,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::roles::Grant;
-use crate::input::file;
-use crate::input::time::TimeReader;
+use crate::input::{file, time};
 
 /// SHA-256 of a token.
 pub type TokenHash = [u8; 32];
@@ -95,7 +94,7 @@ pub fn read(path: &Path, problems: &mut Vec<String>) -> BTreeMap<TokenHash, Stat
                 .or_else(|| Some(value.as_datetime()?.to_string()));
             // A word such as `tomorrow` would move the expiry at each start.
             let text = text.filter(|text| text.trim().starts_with(|c: char| c.is_ascii_digit()))?;
-            Some(TimeReader::utc(0).absolute(&text)?.start)
+            time::fixed(&text)
         };
         let expires = expires.map(expiry_time);
         if expires == Some(None) {

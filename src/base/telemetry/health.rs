@@ -101,7 +101,7 @@ impl Health {
         Health { state: Arc::new(watch::Sender::new(report)) }
     }
 
-    /// Reports that a check passes. An unknown name is an error in the program: debug builds panic, release builds
+    /// Reports that a check passes. An unknown name is an error in the binary: debug builds panic, release builds
     /// ignore it.
     pub fn pass(&self, name: &'static str) {
         self.set(name, None, None);

@@ -11,6 +11,7 @@ use std::io::{self, IsTerminal, Write as _};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt as _;
@@ -29,67 +30,54 @@ const LIBRARY_FILTER: &str =
 pub const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 /// Format of the log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LineFormat {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Text if standard error is a terminal, otherwise JSON.
+    Auto,
     /// One line with time, level, spans, message and fields, in colour on a terminal.
     Text,
     /// One JSON object per line with `timestamp`, `level`, `target`, `message`, `span`, and the fields of the event.
     Json,
 }
 
-/// Error when logging is started or its filter is changed.
-#[derive(Debug, thiserror::Error)]
-pub enum LogError {
-    /// The filter is invalid.
-    #[error("the log filter {filter:?} is invalid")]
-    Filter {
-        /// The invalid filter.
-        filter: String,
-        /// Error of the filter's parser.
-        source: tracing_subscriber::filter::ParseError,
-    },
-    /// Logging was not started in this process.
-    #[error("could not change the log filter: logging was not started")]
-    NotStarted,
-    /// Another part of the process has started logging already.
-    #[error("could not start logging")]
-    AlreadyStarted(#[from] tracing_subscriber::util::TryInitError),
-    /// The operating system cannot create the thread for the log.
-    #[error("could not start the thread that writes the log")]
-    Thread(#[from] io::Error),
+impl LogFormat {
+    /// Whether the log consists of lines for people.
+    pub fn is_text(self) -> bool {
+        match self {
+            LogFormat::Auto => io::stderr().is_terminal(),
+            LogFormat::Text => true,
+            LogFormat::Json => false,
+        }
+    }
 }
 
 /// Starts logging for the whole process. This works only once.
 ///
 /// # Errors
-/// [`LogError`] when the filter is invalid or logging was already started.
-pub fn start(filter: &str, format: LineFormat) -> Result<(), LogError> {
+/// When the filter is invalid or logging was already started.
+pub fn start(filter: &str, format: LogFormat) -> anyhow::Result<()> {
     let filter = env_filter(filter)?;
-    let writer = LogWriter::start(io::stderr())?;
+    let writer =
+        LogWriter::start(io::stderr()).context("could not start the thread that writes the log")?;
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // tracing-subscriber writes its internal errors directly to standard error. That could block or end the thread
         // that logs.
         .log_internal_errors(false)
         .with_writer(writer.clone());
-    match format {
-        LineFormat::Text => {
-            let fields = debug_fn(write_field).delimited(" ");
-            let lines = lines
-                .with_ansi(io::stderr().is_terminal())
-                .fmt_fields(fields)
-                .with_filter_reloading();
-            let handle = lines.reload_handle();
-            lines.finish().try_init()?;
-            let _ = RELOAD_FILTER.set(Box::new(move |filter| handle.reload(filter).is_ok()));
-        }
-        LineFormat::Json => {
-            let lines = lines.json().flatten_event(true).with_span_list(false);
-            let lines = lines.with_filter_reloading();
-            let handle = lines.reload_handle();
-            lines.finish().try_init()?;
-            let _ = RELOAD_FILTER.set(Box::new(move |filter| handle.reload(filter).is_ok()));
-        }
+    if format.is_text() {
+        let fields = debug_fn(write_field).delimited(" ");
+        let lines =
+            lines.with_ansi(io::stderr().is_terminal()).fmt_fields(fields).with_filter_reloading();
+        let handle = lines.reload_handle();
+        lines.finish().try_init().context("could not start logging")?;
+        let _ = RELOAD_FILTER.set(Box::new(move |filter| handle.reload(filter).is_ok()));
+    } else {
+        let lines = lines.json().flatten_event(true).with_span_list(false);
+        let lines = lines.with_filter_reloading();
+        let handle = lines.reload_handle();
+        lines.finish().try_init().context("could not start logging")?;
+        let _ = RELOAD_FILTER.set(Box::new(move |filter| handle.reload(filter).is_ok()));
     }
     let _ = WRITER.set(writer);
     Ok(())
@@ -144,16 +132,17 @@ static RELOAD_FILTER: OnceLock<Box<dyn Fn(EnvFilter) -> bool + Send + Sync>> = O
 /// Changes the log filter.
 ///
 /// # Errors
-/// [`LogError`] when the filter is invalid, or logging was not started.
-pub fn set_filter(filter: &str) -> Result<(), LogError> {
+/// When the filter is invalid, or logging was not started.
+pub fn set_filter(filter: &str) -> anyhow::Result<()> {
     let filter = env_filter(filter)?;
     let is_changed = RELOAD_FILTER.get().is_some_and(|reload| reload(filter));
-    if is_changed { Ok(()) } else { Err(LogError::NotStarted) }
+    ensure!(is_changed, "could not change the log filter: logging was not started");
+    Ok(())
 }
 
-fn env_filter(filter: &str) -> Result<EnvFilter, LogError> {
+fn env_filter(filter: &str) -> anyhow::Result<EnvFilter> {
     EnvFilter::try_new(format!("{LIBRARY_FILTER},{filter}"))
-        .map_err(|source| LogError::Filter { filter: filter.to_owned(), source })
+        .with_context(|| format!("the log filter {filter:?} is invalid"))
 }
 
 #[cfg(test)]

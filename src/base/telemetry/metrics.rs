@@ -10,6 +10,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use anyhow::Context as _;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// Kind of a metric, as Prometheus defines it.
@@ -192,17 +193,6 @@ const LONG_BUCKETS: &[f64] =
 const RUN_BUCKETS: &[f64] =
     &[0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1000.0, 3600.0, 86_400.0];
 
-/// Reason why the metrics could not be started.
-#[derive(Debug, thiserror::Error)]
-pub enum MetricsError {
-    /// The recorder rejected its settings.
-    #[error("could not set up the metrics")]
-    Setup(#[from] BuildError),
-    /// Another recorder is installed in this process.
-    #[error("could not start the metrics: another recorder is installed in this process")]
-    AlreadyInstalled,
-}
-
 /// Exports all metrics of the process. Clones share them.
 #[derive(Clone)]
 pub struct Metrics {
@@ -217,11 +207,13 @@ impl Metrics {
     /// Installs the recorder of the process, and registers the descriptions of all metrics.
     ///
     /// # Errors
-    /// [`MetricsError::AlreadyInstalled`] when the process has a recorder already.
-    pub fn install(commit: &'static str) -> Result<Metrics, MetricsError> {
-        let recorder = builder()?.build_recorder();
+    /// When the process has a recorder already.
+    pub fn install(commit: &'static str) -> anyhow::Result<Metrics> {
+        let recorder = builder().context("could not set up the metrics")?.build_recorder();
         let handle = recorder.handle();
-        metrics::set_global_recorder(recorder).map_err(|_| MetricsError::AlreadyInstalled)?;
+        metrics::set_global_recorder(recorder).ok().context(
+            "could not start the metrics: another recorder is installed in this process",
+        )?;
         describe();
         let version = env!("CARGO_PKG_VERSION");
         metrics::gauge!(BUILD_INFO, "version" => version, "commit" => commit).set(1.0);
@@ -246,7 +238,7 @@ impl Metrics {
     ///
     /// # Errors
     /// None in practice, because all settings are constants.
-    pub fn detached() -> Result<Metrics, MetricsError> {
+    pub fn detached() -> anyhow::Result<Metrics> {
         Ok(Metrics { handle: builder()?.build_recorder().handle(), collect_hook: Arc::default() })
     }
 

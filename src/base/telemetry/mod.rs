@@ -21,10 +21,10 @@ pub mod metrics;
 pub mod rejections;
 pub mod spans;
 
-/// Whether this program was built without optimization, as by `cargo run`.
+/// Whether this binary was built without optimization, as by `cargo run`.
 pub const IS_SLOW_BUILD: bool = cfg!(debug_assertions);
 
-/// The command that builds the optimized program.
+/// The command that builds the optimized binary.
 pub const FAST_BUILD_COMMAND: &str = "cargo install --path . --locked";
 
 /// Returns a version as people read it, for example `0.1.0 (4f2e7ca)`. `commit` may be empty.

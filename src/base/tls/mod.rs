@@ -24,7 +24,6 @@ use rustls::crypto::CryptoProvider;
 pub use accept::{Connection, ConnectionInfo, IncomingConnections, PlaintextPolicy, accept};
 pub use certificate::Certificate;
 pub use client::{ClientFiles, ClientTls, Dialer};
-pub(crate) use files::TlsError;
 pub use peer::{PeerFiles, PeerTls};
 pub use server::{ServerFiles, ServerTls};
 

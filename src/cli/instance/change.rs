@@ -9,7 +9,7 @@ use durahub_api::actions::{
     TerminateOptions, no_effect_with,
 };
 use durahub_api::changes::WaivedHandler;
-use durahub_api::model::{Action, Instance};
+use durahub_api::model::{Action, Instance, InstanceStatus};
 use durahub_base::input::{file, payload};
 use durahub_proto::{ErrorReason, Text, wire};
 use serde::Serialize;
@@ -17,7 +17,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::read::{ORCHESTRATIONS, read_instance};
-use super::{Input, StartArgs, StatusName, Until, read, statuses};
+use super::{Input, StartArgs, Until, read, statuses};
 use crate::connect::{MAX_MESSAGE, Output, Rpc, ServerArgs};
 use crate::failure::{Failure, Reason};
 use crate::rest::{Rest, RestCall};
@@ -52,7 +52,7 @@ impl Input {
         }
         if let Some(problem) = payload::problem(&name, &text).filter(|_| !self.raw) {
             let text = format!("{problem}; correct the file, or add --raw to send it as it is");
-            return Err(Failure::new(Reason::Usage, text).into());
+            return Err(Failure::usage(text).into());
         }
         Ok(Some(text.into()))
     }
@@ -62,9 +62,9 @@ pub(super) async fn start(rest: &Rest, server: &ServerArgs, args: StartArgs) -> 
     let (mut rpc, output) = (rest.rpc(), server.output);
     let StartArgs { name, id, input, version_name, at, tags, mut replace, watch } = args;
     let may_replace = !replace.is_empty();
-    if replace.iter().any(|status| status.is_active()) {
+    if replace.iter().any(|status| !status.has_ended()) {
         // The server rejects a reuse policy that lists an active status but not `Terminated` (R2.19).
-        replace.push(StatusName::Terminated);
+        replace.push(InstanceStatus::Terminated);
     }
     let request = wire::CreateInstanceRequest {
         instance_id: id.unwrap_or_default(),
@@ -124,10 +124,7 @@ async fn accept_existing(
 
 /// Prints only the id, so that scripts can use the output: `id=$(durahub instance start Hello)`.
 fn print_id(output: Output, id: &str) -> anyhow::Result<()> {
-    match output {
-        Output::Table => output::print(&format!("{}\n", output::escape_controls(id))),
-        Output::Json => output::print_json(&json!({ "instanceId": id })),
-    }
+    output.print(&format!("{}\n", output::escape_controls(id)), &json!({ "instanceId": id }))
 }
 
 /// One instance that a command changes.
@@ -232,9 +229,6 @@ impl Target {
 
     pub(super) fn print_done(&self, result: &str) -> anyhow::Result<()> {
         let id = output::escape_controls(&self.id);
-        match self.output {
-            Output::Table => output::print(&format!("{id}: {result}\n")),
-            Output::Json => print_id(Output::Json, &self.id),
-        }
+        self.output.print(&format!("{id}: {result}\n"), &json!({ "instanceId": self.id }))
     }
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Filter, ORCHESTRATIONS, show};
 use crate::connect::Output;
-use crate::failure::{Failure, Reason};
+use crate::failure::Failure;
 use crate::output;
 use crate::reconnect::Reconnect;
 use crate::rest::{PAGE_MAX, Rest};
@@ -76,7 +76,7 @@ impl ListArgs {
         let tags = BTreeSet::from_iter(&self.tags);
         if BTreeSet::from_iter(tags.iter().map(|(key, _)| key)).len() < tags.len() {
             let text = "--tag: an instance has only one value per key; pass each key once";
-            return Err(Failure::new(Reason::Usage, text));
+            return Err(Failure::usage(text));
         }
         let quoted =
             |value: &Option<String>| value.as_deref().filter(|it| !it.is_empty()).map(exactly);
@@ -139,7 +139,7 @@ async fn summarize(rest: &Rest, output: Output, args: &ListArgs) -> anyhow::Resu
     if is_empty || !first.items.is_empty() {
         first.notes.iter().for_each(|note| output::note(note));
     }
-    if output == Output::Json { output::print_json(&answer) } else { output::print(&text) }
+    output.print(&text, &answer)
 }
 
 pub(super) async fn run(rest: &Rest, output: Output, args: ListArgs) -> anyhow::Result<()> {

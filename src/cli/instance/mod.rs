@@ -32,9 +32,9 @@ use clap::{Args, Subcommand, ValueEnum};
 use durahub_api::actions::{
     CancelOptions, PurgeOptions, RestartOptions, ResumeOptions, SuspendOptions, TerminateOptions,
 };
+use durahub_api::model::InstanceStatus;
 use durahub_base::input::duration;
 use durahub_base::input::words::key_and_value;
-use durahub_proto::wire::OrchestrationStatus;
 use prost_types::Timestamp;
 
 use super::connect::{ChangesData, ServerArgs};
@@ -211,7 +211,7 @@ pub struct StartArgs {
     /// readable as an earlier execution. If you name pending, running or suspended, a terminated instance is replaced too. Without this option, an
     /// existing instance is never replaced.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
-    replace: Vec<StatusName>,
+    replace: Vec<InstanceStatus>,
     #[command(flatten)]
     watch: Watch,
 }
@@ -242,7 +242,7 @@ pub struct PurgeArgs {
 struct Filter {
     /// Select only instances with one of these statuses.
     #[arg(long, value_enum, value_name = "STATUS", value_delimiter = ',')]
-    status: Vec<StatusName>,
+    status: Vec<InstanceStatus>,
     /// Select only instances that were created at this time or later: a time in UTC such as 2030-01-31T08:00:00Z, or a
     /// duration before now such as 1h.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -276,39 +276,9 @@ pub enum Until {
     End,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum StatusName {
-    Pending,
-    Running,
-    Suspended,
-    Completed,
-    Failed,
-    Terminated,
-}
-
-impl StatusName {
-    /// Whether an instance with this status has not ended.
-    fn is_active(self) -> bool {
-        matches!(self, StatusName::Pending | StatusName::Running | StatusName::Suspended)
-    }
-}
-
-impl From<StatusName> for OrchestrationStatus {
-    fn from(name: StatusName) -> Self {
-        match name {
-            StatusName::Pending => OrchestrationStatus::Pending,
-            StatusName::Running => OrchestrationStatus::Running,
-            StatusName::Suspended => OrchestrationStatus::Suspended,
-            StatusName::Completed => OrchestrationStatus::Completed,
-            StatusName::Failed => OrchestrationStatus::Failed,
-            StatusName::Terminated => OrchestrationStatus::Terminated,
-        }
-    }
-}
-
 /// Converts statuses to their numbers in the protocol.
-fn statuses(names: &[StatusName]) -> Vec<i32> {
-    names.iter().map(|&name| OrchestrationStatus::from(name).into()).collect()
+fn statuses(statuses: &[InstanceStatus]) -> Vec<i32> {
+    statuses.iter().map(|status| status.wire().into()).collect()
 }
 
 impl ChangesData for InstanceCommand {

@@ -1,14 +1,14 @@
 //! `durahub instance purge`: deletes ended instances.
 
 use durahub_api::actions::no_effect;
-use durahub_api::model::Action;
+use durahub_api::model::{Action, InstanceStatus};
 use durahub_base::telemetry::logs;
 use durahub_proto::{ErrorReason, wire};
 use serde_json::json;
 use wire::purge_instances_request::Request as Selection;
 
-use super::{Filter, PurgeArgs, StatusName, read, statuses};
-use crate::connect::{Output, Rpc, ServerArgs};
+use super::{Filter, PurgeArgs, read, statuses};
+use crate::connect::{Rpc, ServerArgs};
 use crate::failure::{Failure, Reason};
 use crate::rest::Rest;
 use crate::values::Period;
@@ -32,7 +32,7 @@ pub(super) async fn run(
         !filter.status.is_empty() || filter.created_from.is_some() || filter.created_to.is_some();
     if args.ids.is_empty() && !filtered && !args.all {
         let text = "no instances are selected; pass instance ids, --status, --created-from, --created-to or --all";
-        return Err(Failure::new(Reason::Usage, text).into());
+        return Err(Failure::usage(text).into());
     }
     let ids = args.ids;
     let selection = if ids.is_empty() {
@@ -46,9 +46,8 @@ pub(super) async fn run(
             .await?;
         }
         let timeout = args.timeout.map(|time| {
-            prost_types::Duration::try_from(time).map_err(|_| {
-                Failure::new(Reason::Usage, "--timeout is too long; use a shorter time")
-            })
+            prost_types::Duration::try_from(time)
+                .map_err(|_| Failure::usage("--timeout is too long; use a shorter time"))
         });
         Selection::PurgeInstanceFilter(wire::PurgeInstanceFilter {
             created_time_from: filter.created_from,
@@ -85,22 +84,15 @@ pub(super) async fn run(
             output::instances_count(kept as u64, true)
         ));
     }
-    match server.output {
-        Output::Table => {
-            let hint = if complete {
-                ""
-            } else {
-                "; --timeout ended the purge early, run the command again to purge the other instances"
-            };
-            output::print(&format!(
-                "{} purged{hint}\n",
-                output::instances_count(count as u64, true)
-            ))
-        }
-        Output::Json => output::print_json(
-            &json!({ "deletedInstanceCount": count, "isComplete": complete, "keptInstanceCount": kept }),
-        ),
-    }
+    let hint = if complete {
+        ""
+    } else {
+        "; --timeout ended the purge early, run the command again to purge the other instances"
+    };
+    let text = format!("{} purged{hint}\n", output::instances_count(count as u64, true));
+    let json =
+        json!({ "deletedInstanceCount": count, "isComplete": complete, "keptInstanceCount": kept });
+    server.output.print(&text, &json)
 }
 
 /// Returns an error for each instance that cannot be purged because it does not exist or has not ended.
@@ -132,7 +124,7 @@ async fn confirm_filter(
     task_hub: &str,
     change: &str,
 ) -> anyhow::Result<()> {
-    let ended = [StatusName::Completed, StatusName::Failed, StatusName::Terminated];
+    let ended = [InstanceStatus::Completed, InstanceStatus::Failed, InstanceStatus::Terminated];
     let status: Vec<_> = ended
         .into_iter()
         .filter(|it| filter.status.is_empty() || filter.status.contains(it))

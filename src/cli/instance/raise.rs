@@ -2,11 +2,10 @@
 
 use clap::Args;
 use durahub_api::changes::{EventRequest, StartRequest};
-use durahub_api::model::SentEvent;
-use durahub_proto::wire;
+use durahub_api::model::{InstanceStatus, SentEvent};
 
 use super::change::Target;
-use super::{Input, ORCHESTRATIONS, StatusName};
+use super::{Input, ORCHESTRATIONS};
 use crate::connect::Output;
 use crate::failure::Failure;
 use crate::json;
@@ -44,7 +43,7 @@ pub struct RaiseArgs {
         requires = "start",
         hide_possible_values = true
     )]
-    replace: Vec<StatusName>,
+    replace: Vec<InstanceStatus>,
     /// For --start: start only an instance that does not exist. An instance that has ended refuses the event.
     #[arg(long, requires = "start", conflicts_with = "replace")]
     only_if_missing: bool,
@@ -60,11 +59,7 @@ pub(super) async fn run(target: Target, args: RaiseArgs) -> anyhow::Result<()> {
         scheduled_start_at: None,
         only_if_missing: args.only_if_missing,
         tags: args.tags.into_iter().collect(),
-        replace: args
-            .replace
-            .into_iter()
-            .map(|it| wire::OrchestrationStatus::from(it).into())
-            .collect(),
+        replace: args.replace,
     });
     let call = target.rest.post(&[ORCHESTRATIONS, &args.id, "events", &args.name]);
     let call = call.body(EventRequest { input, start }).key(args.idempotency_key);

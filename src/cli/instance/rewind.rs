@@ -56,10 +56,7 @@ pub(super) async fn rewind(rest: &Rest, output: Output, args: RewindArgs) -> any
     rest.rpc().rewind_instance(request).await.map_err(Failure::from)?;
     warnings.iter().for_each(|warning| output::note(warning));
     let result = format!("{}{}: rewound\n", preview_text(&preview), output::escape_controls(&id));
-    match output {
-        Output::Table => output::print(&result),
-        Output::Json => output::print_json(&json!({ "instanceId": id })),
-    }
+    output.print(&result, &json!({ "instanceId": id }))
 }
 
 pub(super) async fn reset(rest: &Rest, output: Output, args: ResetArgs) -> anyhow::Result<()> {

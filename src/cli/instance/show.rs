@@ -71,9 +71,8 @@ pub(super) fn details(instance: &Instance, waiting: &[WaitingReason]) -> String 
     let failures =
         std::iter::successors(instance.failure.as_ref(), |it| it.inner_failure.as_deref());
     rows.extend(failures.skip(1).map(|cause| ("Cause", Some(failure_text(cause)))));
-    let rows = rows.into_iter().filter_map(|(name, text)| Some((name, escape_controls(&text?))));
     let trace = instance.hold.as_ref().and_then(|it| it.failure.stack_trace.as_deref());
-    output::pairs(&Vec::from_iter(rows)) + &trace.map(stack_trace).unwrap_or_default()
+    output::facts(rows) + &trace.map(stack_trace).unwrap_or_default()
 }
 
 fn ending_rows(ending: &Ending) -> [(&'static str, Option<String>); 9] {

@@ -132,8 +132,5 @@ pub(super) async fn control(rest: &Rest, format: Output, args: StepArgs) -> anyh
         StepAction::Fire => format!("step {step} has fired"),
         StepAction::Drop => format!("step {step} was dropped"),
     };
-    match format {
-        Output::Table => output::print(&format!("{shown_id}: {result}\n")),
-        Output::Json => output::print_json(&json!({ "instanceId": id, "step": step })),
-    }
+    format.print(&format!("{shown_id}: {result}\n"), &json!({ "instanceId": id, "step": step }))
 }

@@ -177,10 +177,7 @@ pub async fn run(
                 let is_gone = failure.error_reason == Some(ErrorReason::ScheduleNotFound);
                 failure.unless(server.idempotent && is_gone)?;
             }
-            return match format {
-                Output::Table => output::print(&format!("schedule {name} deleted\n")),
-                Output::Json => output::print_json(&json!({ "name": name })),
-            };
+            return format.print(&format!("schedule {name} deleted\n"), &json!({ "name": name }));
         }
     };
     let schedule = read(&name).await?;

@@ -20,7 +20,7 @@ pub(super) fn print_list(format: Output, schedules: &[ServerSchedule]) -> anyhow
         [
             schedule.name.clone(),
             state_with_gap(schedule),
-            times(settings),
+            escape_controls(&settings.times()),
             escape_controls(&settings.orchestration),
             output::time(schedule.next_times.first().copied()),
             schedule.runs.first().map_or_else(|| "-".to_owned(), |run| status_name(run.status)),
@@ -38,7 +38,7 @@ pub(super) fn print_schedule(format: Output, schedule: &ServerSchedule) -> anyho
         ("Schedule", Some(schedule.name.clone())),
         ("State", Some(state(schedule).to_owned())),
         ("Gap", schedule.gap.as_ref().map(gap_text)),
-        ("Times", Some(times(settings))),
+        ("Times", Some(settings.times())),
         ("First", settings.first_at.map(|it| it.to_string())),
         ("Last", settings.last_at.map(|it| it.to_string())),
         ("Jitter", settings.jitter_seconds.filter(|it| *it > 0).map(exact_duration)),
@@ -52,23 +52,17 @@ pub(super) fn print_schedule(format: Output, schedule: &ServerSchedule) -> anyho
         ("Missed", count(schedule.missed, "during an outage")),
         ("Existing", count(schedule.existing, "not started, because the instance existed")),
     ];
-    let rows = rows.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    let tags = settings.tags.iter().map(|(key, value)| ("Tag", format!("{key}={value}")));
-    let next = schedule.next_times.iter().map(|time| ("Next", with_local_time(*time, settings)));
-    let rows = rows.chain(tags).chain(next).map(|(name, value)| (name, escape_controls(&value)));
-    let mut text = output::pairs(&rows.collect::<Vec<_>>());
-    if !schedule.runs.is_empty() {
-        text += "\n";
-        text += &output::list(["RUN", "STATUS", "STARTED", "ENDED"], &schedule.runs, |run| {
-            [
-                run.instance_id.clone(),
-                status_name(run.status),
-                output::time(run.started_at),
-                output::time(run.ended_at),
-            ]
-        });
-    }
-    output::print(&text)
+    let tags = settings.tags.iter().map(|(key, value)| ("Tag", Some(format!("{key}={value}"))));
+    let next = schedule.next_times.iter().map(|it| ("Next", Some(with_local_time(*it, settings))));
+    let runs = output::further_list(["RUN", "STATUS", "STARTED", "ENDED"], &schedule.runs, |run| {
+        [
+            run.instance_id.clone(),
+            status_name(run.status),
+            output::time(run.started_at),
+            output::time(run.ended_at),
+        ]
+    });
+    output::print(&(output::facts(rows.into_iter().chain(tags).chain(next)) + &runs))
 }
 
 fn state(schedule: &ServerSchedule) -> &'static str {
@@ -94,25 +88,12 @@ fn gap_text(gap: &ScheduleGap) -> String {
     format!("{} since {}, because {reason}", gap.summary, gap.since)
 }
 
-fn zone_name(settings: &ScheduleSettings) -> &str {
-    settings.zone.as_deref().unwrap_or_default()
-}
-
-fn times(settings: &ScheduleSettings) -> String {
-    let crons = settings
-        .cron
-        .iter()
-        .map(|cron| format!("{} ({})", escape_controls(cron), zone_name(settings)));
-    let intervals =
-        settings.every_seconds.iter().map(|seconds| format!("every {}", exact_duration(*seconds)));
-    crons.chain(intervals).collect::<Vec<_>>().join("; ")
-}
-
 /// Formats a time in UTC, and in the time zone of the schedule with its weekday.
 fn with_local_time(time: Time, settings: &ScheduleSettings) -> String {
-    let (Ok(instant), Ok(zone)) =
-        (jiff::Timestamp::from_nanosecond(time.0.into()), TimeZone::get(zone_name(settings)))
-    else {
+    let (Ok(instant), Ok(zone)) = (
+        jiff::Timestamp::from_nanosecond(time.0.into()),
+        TimeZone::get(settings.zone.as_deref().unwrap_or_default()),
+    ) else {
         return time.to_string();
     };
     format!("{time}  ({})", instant.to_zoned_datetime(zone).strftime("%a %H:%M %Z"))

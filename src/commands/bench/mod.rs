@@ -38,8 +38,7 @@ use anyhow::Context;
 use clap::Args;
 use durahub_cli::client_args::ClientArgs;
 use durahub_cli::connect::{Output, Rpc, ServerAddress, select_task_hub};
-use durahub_cli::failure::{Failure, Reason};
-use durahub_cli::output;
+use durahub_cli::failure::Failure;
 use durahub_proto::wire;
 use tokio::task::JoinSet;
 
@@ -142,7 +141,7 @@ pub(super) struct BenchArgs {
 pub(super) fn run(args: &BenchArgs) -> anyhow::Result<()> {
     if args.workload == Workload::Orders && (args.activities.is_some() || args.no_worker) {
         let text = "each order has one activity, and needs the built-in worker; remove --activities and --no-worker";
-        return Err(Failure::new(Reason::Usage, text).into());
+        return Err(Failure::usage(text).into());
     }
     let mut builder = match args.threads {
         1 => tokio::runtime::Builder::new_current_thread(),
@@ -179,10 +178,7 @@ async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
     }
     if args.workload == Workload::Entities {
         let parts = entities::run(&target, args).await?;
-        return match args.output {
-            Output::Table => output::print(&entities::table(&parts)),
-            Output::Json => output::print_json(&parts),
-        };
+        return args.output.print(&entities::table(&parts), &parts);
     }
     let plan = Plan {
         kind: args.workload,
@@ -219,10 +215,7 @@ async fn measure_in(task_hub: &str, args: &BenchArgs) -> anyhow::Result<()> {
         eprintln!("the report contains no fdatasync duration: {error:#}");
     });
     let report = Report::new(args, task_hub, plan, result, &target.counters, cpu, fdatasync);
-    match args.output {
-        Output::Table => output::print(&report.table())?,
-        Output::Json => output::print_json(&report)?,
-    }
+    args.output.print(&report.table(), &report)?;
     report.check_success()
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use durahub_base::telemetry::logs::{self, LineFormat};
+use durahub_base::telemetry::logs::{self, LogFormat};
 use durahub_cli::client_args::ClientArgs;
 use durahub_cli::connect::{self, Headers, Rpc};
 use durahub_cli::output::print;
@@ -25,7 +25,6 @@ use self::shop::{BAD_ORDER, HUB_FILE, PRODUCTS, Shop};
 use super::bench::client::Client;
 use super::bench::worker;
 use crate::config::Config;
-use crate::node::shutdown::Signals;
 use crate::node::{self, ConfigSource, Purpose};
 
 const HUB: &str = "demo";
@@ -46,7 +45,7 @@ pub(super) struct DemoArgs {
 
 /// Runs until Ctrl-C. It reads no variable and no file, because those belong to the user's real server.
 pub(super) async fn run(args: DemoArgs) -> anyhow::Result<()> {
-    logs::start("error", LineFormat::Text)?;
+    logs::start("error", LogFormat::Text)?;
     let config = Config {
         ephemeral: true,
         task_hubs: vec![HUB.to_owned()],
@@ -56,9 +55,9 @@ pub(super) async fn run(args: DemoArgs) -> anyhow::Result<()> {
         ..Config::default()
     };
     let source = ConfigSource::new(None, move || Ok(config.clone()));
-    let stop = Signals::listen().context("listen for signals")?.first_then_exit_on_second();
+    let stop = node::shutdown::first_signal()?;
     let (ready, addresses) = oneshot::channel();
-    let server = Box::pin(node::run_for(Purpose::Demo(ready), source.load()?, source, stop));
+    let server = Box::pin(node::run(Purpose::Demo(ready), source.load()?, source, stop));
     let shop = async {
         let (grpc, http) = addresses.await?;
         run_shop(&url(grpc), &url(http)).await

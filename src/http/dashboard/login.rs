@@ -14,7 +14,7 @@ use maud::html;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tonic::Status;
 
-use super::links::{Link, Links};
+use super::links::Link;
 use super::parts::frame;
 use crate::parameters::Parameters;
 use crate::protection::text_of;
@@ -60,15 +60,10 @@ pub(super) fn required(
     let is_navigation =
         text_of(&request.headers, header::ACCEPT).is_some_and(|it| it.starts_with("text/html"));
     if can_renew && is_navigation && request.method == Method::GET {
-        let login = Links::new(port.settings.base_path()).root("/login/oidc").with("next", here);
+        let login = port.links().root("/login/oidc").with("next", here);
         let mut response = Redirect::to(&login.to_string()).into_response();
-        cookies::set(
-            response.headers_mut(),
-            RENEW_COOKIE,
-            "",
-            None,
-            is_https(port, &request.headers),
-        );
+        let is_https = is_https(port, &request.headers);
+        cookies::set(response.headers_mut(), RENEW_COOKIE, "", None, is_https);
         return response;
     }
     let problem = match cookies::token(&request.headers) {
@@ -88,7 +83,7 @@ pub(super) fn required(
 }
 
 fn form(port: &HttpState, status: StatusCode, next: &str, problem: Option<&str>) -> Response {
-    let links = Links::new(port.settings.base_path());
+    let links = port.links();
     let body = html! {
         h1 { "Log in to Durahub" }
         @if let Some(problem) = problem { p.problem role="alert" { (problem) } }
@@ -140,19 +135,13 @@ async fn log_in(
     };
     let seconds =
         expires.map(|expires| Time(expires).since(Time(durahub_base::clock::now())) / SECOND + 1);
-    let mut stored =
-        cookies::store_token(session.as_deref().unwrap_or(token), seconds, is_https(port, headers));
+    let is_https = is_https(port, headers);
+    let mut stored = cookies::store_token(session.as_deref().unwrap_or(token), seconds, is_https);
     let end = match expires {
         Some(end) if is_id_token => (end / SECOND).to_string(),
         _ => String::new(),
     };
-    cookies::set(
-        &mut stored,
-        RENEW_COOKIE,
-        &end,
-        seconds.map(|it| it + RENEW_SECONDS),
-        is_https(port, headers),
-    );
+    cookies::set(&mut stored, RENEW_COOKIE, &end, seconds.map(|it| it + RENEW_SECONDS), is_https);
     (stored, Redirect::to(&own_url(port, next))).into_response()
 }
 
@@ -173,13 +162,8 @@ pub(super) async fn begin_oidc(
         Ok((url, secret)) => {
             let mut response = (StatusCode::FOUND, [(header::LOCATION, url)]).into_response();
             let value = format!("{secret}.{}", utf8_percent_encode(&next, NON_ALPHANUMERIC));
-            cookies::set(
-                response.headers_mut(),
-                OIDC_COOKIE,
-                &value,
-                Some(OIDC_SECONDS),
-                is_https(&port, &headers),
-            );
+            let is_https = is_https(&port, &headers);
+            cookies::set(response.headers_mut(), OIDC_COOKIE, &value, Some(OIDC_SECONDS), is_https);
             response
         }
         Err(error) => failed(&port, &next, &format!("{error:#}")),
@@ -217,7 +201,7 @@ pub(super) async fn finish_oidc(
 }
 
 pub(super) async fn logout(State(port): Port, headers: HeaderMap) -> Response {
-    let login = Links::new(port.settings.base_path()).root("/login").to_string();
+    let login = port.links().root("/login").to_string();
     let mut response =
         (cookies::store_token("", None, false), Redirect::to(&login)).into_response();
     cookies::set(response.headers_mut(), RENEW_COOKIE, "", None, is_https(&port, &headers));

@@ -64,6 +64,11 @@ impl Page {
         self.caller.may(call, &self.links.hub)
     }
 
+    /// Opens the task hub of the path for a read.
+    pub(super) async fn hub(&self) -> Result<HubView, Status> {
+        self.caller.open(Call::ViewTaskHub, self.path.get("hub")).await
+    }
+
     /// Returns a page that the script keeps up to date.
     pub(super) fn live(&self, title: &str, body: Markup) -> PageResult {
         Ok(Content { refresh: Some(self.here()), ..Content::new(title, body) }.into())
@@ -208,7 +213,7 @@ async fn read_request(
     let problem = |status| Box::new(Problem(status).into_response());
     let (mut head, body) = request.into_parts();
     let (path, query) = Parameters::of(&mut head).await.map_err(problem)?;
-    let links = Links::new(port.settings.base_path());
+    let links = port.links();
     // A path that begins with two slashes would be a link to another host.
     let mut here = links.root(&format!("/{}", head.uri.path().trim_start_matches(['/', '\\'])));
     here.query = query.clone();

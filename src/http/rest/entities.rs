@@ -96,7 +96,7 @@ async fn call_entity(mut request: ApiRequest) -> Result<Response, Problem> {
     let key = request.key()?;
     let time = request.take_wait_time().unwrap_or(CALL_WAIT);
     let change = CallEntity { id: id.clone(), operation, request: request.take_json()?, key };
-    let call_id = Box::pin(request.apply(change)).await?.call_id;
+    let call_id = Box::pin(request.apply(change)).await?;
     let hub = Box::pin(request.caller.view(request.path.get("hub"))).await?;
     let call =
         request.caller.while_allowed(&hub.name, Box::pin(hub.accepted_call(&id, &call_id, time)));
@@ -134,29 +134,24 @@ async fn list_schedules(request: ApiRequest) -> Answer<Items<Schedule>> {
 /// Asks a worker to pause a schedule.
 #[utoipa::path(post, path = "/hubs/{hub}/schedules/{id}/pause", tag = "Schedules", responses((status = 204)))]
 async fn pause_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request
-        .apply_without_answer(ChangeSdkSchedule { id: request.id(), change: ScheduleChange::Pause })
-        .await
+    change_schedule(&request, ScheduleChange::Pause).await
 }
 
 /// Asks a worker to resume a schedule.
 #[utoipa::path(post, path = "/hubs/{hub}/schedules/{id}/resume", tag = "Schedules", responses((status = 204)))]
 async fn resume_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request
-        .apply_without_answer(ChangeSdkSchedule {
-            id: request.id(),
-            change: ScheduleChange::Resume,
-        })
-        .await
+    change_schedule(&request, ScheduleChange::Resume).await
 }
 
 /// Asks a worker to delete a schedule.
 #[utoipa::path(delete, path = "/hubs/{hub}/schedules/{id}", tag = "Schedules", responses((status = 204)))]
 async fn delete_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
-    request
-        .apply_without_answer(ChangeSdkSchedule {
-            id: request.id(),
-            change: ScheduleChange::Delete,
-        })
-        .await
+    change_schedule(&request, ScheduleChange::Delete).await
+}
+
+async fn change_schedule(
+    request: &ApiRequest,
+    change: ScheduleChange,
+) -> Result<StatusCode, Problem> {
+    request.apply_without_answer(ChangeSdkSchedule { id: request.id(), change }).await
 }

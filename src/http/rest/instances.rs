@@ -304,7 +304,7 @@ async fn terminate_orchestration(request: ApiRequest) -> Result<StatusCode, Prob
 async fn restart_orchestration(request: ApiRequest) -> Answer<Started> {
     let restart =
         InstanceAction { id: request.id(), request: ActionRequest::Restart(request.json()?) };
-    Ok(Json(Started::new(request.apply(restart).await?.instance_id)))
+    Ok(Json(Started::new(request.apply(restart).await?)))
 }
 
 /// Purges an ended orchestration.

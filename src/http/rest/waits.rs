@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use super::Problem;
 use super::request::ApiRequest;
-use crate::dashboard::{Link, Links};
+use crate::dashboard::Link;
 
 /// The port closes a connection after a similar time without a request, and so do most proxies.
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -113,7 +113,7 @@ impl ApiRequest {
     }
 
     fn link(&self, collection: &str, id: &str) -> Link {
-        let api = Links::new(self.caller.port.settings.base_path()).root("/api/v1/hubs");
+        let api = self.caller.port.links().root("/api/v1/hubs");
         api.join(self.path.get("hub")).join(collection).join_id(id)
     }
 

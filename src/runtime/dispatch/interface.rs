@@ -27,11 +27,11 @@ use crate::partition::watch::InstanceWatchers;
 /// For the API.
 impl Dispatch {
     pub fn clock(&self) -> &Clock {
-        &self.clock
+        &self.dispatcher.clock
     }
 
     pub fn partitions(&self) -> &Partitions {
-        &self.partitions
+        &self.dispatcher.partitions
     }
 
     /// Sends results and questions to the leaders of the partitions, on whichever nodes they are.
@@ -41,7 +41,7 @@ impl Dispatch {
 
     /// Wakes the calls that wait for an instance.
     pub fn watchers(&self) -> &InstanceWatchers {
-        &self.watchers
+        &self.dispatcher.watchers
     }
 
     pub fn history_cache(&self) -> &HistoryCache {
@@ -54,7 +54,7 @@ impl Dispatch {
 
     /// The name of a task hub for a log line. It may read rows.
     pub fn hub_name(&self, hub: HubId) -> Arc<str> {
-        self.metrics.hub_name(hub)
+        self.dispatcher.metrics.hub_name(hub)
     }
 
     /// Opens the stream of a worker. It ends with an error when `closing` completes.
@@ -115,7 +115,7 @@ impl Dispatch {
     }
 
     pub fn metrics(&self) -> &Arc<HubMetrics> {
-        &self.metrics
+        &self.dispatcher.metrics
     }
 
     /// Gives the workers time to return after a restart, before a name counts as unknown (R4.31, R10.17).

@@ -63,11 +63,11 @@ fn send_copies(dispatcher: &Dispatcher, copied: &mut BTreeSet<GroupId>) -> usize
             let now = queue.now.uptime;
             for (id, of_worker) in queue.streams.take_news(&queue.leases, &queue.rules, now) {
                 let Some((boot_id, stream)) = registry.global_id(id) else { continue };
-                news.answers.push(WorkerAnswers { hub, run: boot_id, stream, ..of_worker.answers });
+                news.answers.push(WorkerAnswers { hub, boot_id, stream, ..of_worker.answers });
                 if let Some(sent) = of_worker.oldest_answered {
                     news.progress.push(WorkerProgress {
                         hub,
-                        run: boot_id,
+                        boot_id,
                         stream,
                         age_nanos: nanos(now.since(sent)),
                     });
@@ -171,7 +171,7 @@ pub(super) fn receive_run_times(dispatcher: &Arc<Dispatcher>, message: RunTimes)
     }
     let streams = queues.stream_registry.lock().by_global_id();
     for news in answers {
-        if let Some(id) = streams.get(&(news.run, news.stream))
+        if let Some(id) = streams.get(&(news.boot_id, news.stream))
             && queues.with_hub(news.hub, |hub| {
                 hub.streams.merge_answers(*id, &news, sender, queues.boot_id(), hub.now.uptime)
             })
@@ -179,7 +179,7 @@ pub(super) fn receive_run_times(dispatcher: &Arc<Dispatcher>, message: RunTimes)
             dispatcher.dispatch_ready(news.hub);
         }
     }
-    for WorkerProgress { hub, run: boot_id, stream, age_nanos } in progress {
+    for WorkerProgress { hub, boot_id, stream, age_nanos } in progress {
         if let Some(id) = streams.get(&(boot_id, stream)) {
             queues.with_hub(hub, |hub| {
                 hub.streams.merge_progress(*id, duration(age_nanos), hub.now.uptime)

@@ -16,7 +16,7 @@ pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalS
     let millis = |time: Duration| time.as_millis() as u64;
     Lease {
         token,
-        run: boot_id,
+        boot_id,
         stream,
         left_ms: transferred.remaining.map(millis),
         age_ms: Some(millis(transferred.age)),
@@ -39,7 +39,7 @@ pub(super) fn decode_lease(
     Some(TransferredLease {
         work: work?,
         original: (boot_id, given),
-        stream: streams.get(&(lease.run, lease.stream)).copied(),
+        stream: streams.get(&(lease.boot_id, lease.stream)).copied(),
         remaining: lease.left_ms.map(Duration::from_millis),
         remaining_if_resumed: lease.resumed_left_ms.map(Duration::from_millis),
         age: Duration::from_millis(lease.age_ms.unwrap_or(0)),

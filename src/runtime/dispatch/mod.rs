@@ -99,7 +99,7 @@ use self::reporting::item_spans::ItemSpans;
 use self::reporting::task_queue_tag::TaskQueueTag;
 use self::reporting::unknown_names::UnknownNames;
 use self::requests::client::LeaderClient;
-use self::requests::service::LeaderService;
+use self::requests::service::{LeaderService, PeerHandler};
 use self::streams::{GatewaySessions, WorkerStreams};
 use self::work_queues::WorkQueues;
 use crate::partition::Partitions;
@@ -136,10 +136,6 @@ pub struct DispatchSettings {
 /// All components of dispatch on one node. Clones share the same components.
 #[derive(Clone)]
 pub struct Dispatch {
-    clock: Clock,
-    partitions: Partitions,
-    watchers: InstanceWatchers,
-    metrics: Arc<HubMetrics>,
     queues: Arc<WorkQueues>,
     dispatcher: Arc<Dispatcher>,
     lease_transfer: Arc<LeaseTransfer>,
@@ -165,7 +161,6 @@ impl Dispatch {
             policy,
             spans,
         } = settings;
-        let watchers = InstanceWatchers::default();
         let metrics = Arc::new(HubMetrics::default());
         let queues = Arc::new(WorkQueues::new(leases, clock.clone()));
         let dispatcher = Arc::new(Dispatcher {
@@ -184,7 +179,7 @@ impl Dispatch {
                 partitions: partitions.clone(),
                 queues: queues.clone(),
             },
-            watchers: watchers.clone(),
+            watchers: InstanceWatchers::default(),
             paused: AtomicBool::new(false),
             sent_items: Default::default(),
             halted: watch::Sender::default(),
@@ -209,39 +204,27 @@ impl Dispatch {
             },
             unknown_names: UnknownNames {
                 by_hub: Default::default(),
-                clock: clock.clone(),
+                clock,
                 partitions: partitions.clone(),
                 queues: queues.clone(),
-                metrics: metrics.clone(),
+                metrics,
             },
         };
         let leader_service = Arc::new(LeaderService {
             dispatcher: dispatcher.clone(),
             completions,
             lease_transfer: lease_transfer.clone(),
-            watchers: watchers.clone(),
             sessions: GatewaySessions::new(dispatcher.clone()),
             node_condition: Default::default(),
         });
         let leader_client = Arc::new(LeaderClient {
             service: leader_service.clone(),
-            partitions: partitions.clone(),
+            partitions,
             peers,
             kept: Default::default(),
             results: Default::default(),
         });
-        Dispatch {
-            clock,
-            partitions,
-            watchers,
-            metrics,
-            queues,
-            dispatcher,
-            lease_transfer,
-            streams,
-            leader_service,
-            leader_client,
-        }
+        Dispatch { queues, dispatcher, lease_transfer, streams, leader_service, leader_client }
     }
 
     /// Connects this node with the other nodes of the cluster, so that its workers also receive work items from leaders
@@ -250,7 +233,7 @@ impl Dispatch {
     pub fn connect(&self, tasks: &mut JoinSet<()>) {
         tasks.spawn(self.streams.clone().connect_members());
         tasks.spawn(lease_copies::run_copies(self.dispatcher.clone(), self.streams.peers.clone()));
-        for partition in self.partitions.all() {
+        for partition in self.partitions().all() {
             tasks.spawn(requests::kept_results::run(self.leader_client.clone(), partition.clone()));
         }
     }
@@ -262,7 +245,7 @@ impl Dispatch {
 
     /// The handler for requests and channels from other nodes.
     pub fn application_handler(&self) -> Arc<dyn ApplicationHandler> {
-        requests::service::application_handler(self.leader_service.clone())
+        Arc::new(PeerHandler(self.leader_service.clone()))
     }
 
     /// Prepares the shutdown of this node. The node sends no more work items, and it revokes the credit of all its

@@ -16,7 +16,7 @@ use crate::dispatch::history_cache::{HistoryCache, Loaded, PastEvents, Progress}
 use crate::dispatch::history_size::largest_part;
 use crate::dispatch::outgoing_item::{OutgoingItem, encoded_events_len};
 use crate::dispatch::queue::token::{LeasedActivity, LeasedWork};
-use crate::dispatch::queue::{KeptTurn, WorkKey};
+use crate::dispatch::queue::{Assignment, KeptTurn, WorkKey};
 use crate::partition::Partitions;
 use crate::partition::state_machine::EngineView;
 use crate::policy::message_sizes::too_large;
@@ -68,6 +68,7 @@ pub(crate) struct TooLargeItem {
 /// Options for the message of a work item.
 #[derive(Clone, Copy)]
 pub(crate) struct ItemOptions<'a> {
+    pub(crate) to: &'a Assignment,
     /// Current time in nanoseconds since the Unix epoch.
     pub(crate) now: i64,
     /// Maximum size of the message in bytes.
@@ -75,30 +76,20 @@ pub(crate) struct ItemOptions<'a> {
     /// Maximum size of the history in the message, in bytes. The worker requests a larger history separately. `None` if
     /// the worker does not support this.
     pub(crate) stream_history_above: Option<usize>,
-    /// Whether a history above that size still comes with its turn, if it fits.
-    pub(crate) prefers_whole_turns: bool,
     pub(crate) turn: read::TurnEvents<'a>,
-    /// Time at which the item became ready, in nanoseconds since the Unix epoch.
-    pub(crate) since: i64,
     pub(crate) histories: &'a HistoryCache,
     pub(crate) progress: &'a Progress,
-    /// The last turn of the orchestration that the worker has in memory.
-    pub(crate) session: Option<&'a KeptTurn>,
     /// The value of `limits.max_history_events`.
     pub(crate) history_limit: u32,
-    /// Maximum number of operations in an entity batch.
-    pub(crate) operations: usize,
-    /// Whether an activity comes with the tags of its orchestration (R10.4).
-    pub(crate) has_orchestration_tags: bool,
 }
 
 /// Reads the rows of a work item and builds its message. `None` if the item no longer needs a worker.
 pub(crate) fn read_work_item(
     rows: &dyn Rows,
     hub: HubId,
-    key: &WorkKey,
     options: ItemOptions<'_>,
 ) -> Option<ReadItem> {
+    let key = &options.to.key;
     let (view, at) = (EngineView(rows), InstanceKey::new(hub, &**key.instance()));
     match *key {
         WorkKey::Turn { .. } => read_turn(&view, at, options),
@@ -116,14 +107,14 @@ fn read_turn(view: &EngineView<'_>, at: InstanceKey, options: ItemOptions<'_>) -
     let Ok((turn, record)) = read_new_events(view, &at, options, room)? else {
         return too_large_turn(view, &at, options, false);
     };
-    let session = options.session.filter(|it| it.is_last_of(&record));
+    let session = options.to.session.as_deref().filter(|it| it.is_last_of(&record));
     if let Some(pause) = pause_of(&turn, &record, session, options) {
         return Some(ReadItem::Postponed(pause));
     }
     if let Some(session) = session {
         return Some(ready_turn(at, turn, &record, History::Kept(session)));
     }
-    let threshold = options.stream_history_above.filter(|_| !options.prefers_whole_turns);
+    let threshold = options.stream_history_above.filter(|_| !options.to.format.prefers_whole_turns);
     let history_limit = threshold.map_or(room, |it| it.min(room));
     match options.histories.load(view, &at, &record, history_limit, options.progress) {
         Loaded::Whole(past) => {
@@ -163,7 +154,7 @@ fn pause_of(
     options: ItemOptions<'_>,
 ) -> Option<Duration> {
     let gathering = matches!(options.turn, read::TurnEvents::Inbox).then(|| Gathering {
-        waited: options.now.saturating_sub(options.since),
+        waited: options.now.saturating_sub(options.to.since.0),
         history_limit: options.history_limit,
         message_bytes: options.limit,
     })?;
@@ -251,8 +242,8 @@ fn read_activity(
     }
     let is_unwanted = read::is_attempt_unwanted(view, &item, &task);
     let ActionKey { at, generation, number } = item;
-    let orchestration =
-        options.has_orchestration_tags.then(|| read_caller(view, &at, generation)).flatten();
+    let has_tags = options.to.format.has_orchestration_tags;
+    let orchestration = has_tags.then(|| read_caller(view, &at, generation)).flatten();
     let http_caller = read_http_caller(view, &at, generation, &task.name);
     let id = TaskId { hub: at.hub, instance: at.instance.clone(), generation, number };
     if is_unwanted {
@@ -326,7 +317,7 @@ fn read_batch(
 ) -> Option<ReadItem> {
     let limit = options.limit;
     let budget = read::BatchBudget {
-        operations: options.operations,
+        operations: options.to.operations,
         operation_bytes: BATCH_BYTES,
         bytes: limit.saturating_sub(TURN_OVERHEAD),
     };

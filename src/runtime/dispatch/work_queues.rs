@@ -7,7 +7,7 @@ use durahub_base::clock::Clock;
 use durahub_base::collections::HashMap;
 use durahub_engine::HubId;
 use durahub_engine::read::HoldGroup;
-use durahub_proto::peer::HarmfulItems;
+use durahub_proto::peer::{HarmfulItems, Work};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -173,11 +173,6 @@ impl WorkQueues {
     /// Counts the work items and worker streams of each task hub.
     pub(crate) fn loads(&self) -> Vec<(HubId, HubLoad)> {
         let load = |queue: &HubQueue| HubLoad {
-            held: 0,
-            hold_groups: Vec::new(),
-            longest_compensation: 0,
-            longest_retry: 0,
-            schedules_with_gaps: 0,
             items: WorkKind::ALL.map(|kind| queue.counts(kind)),
             limited: WorkKind::ALL.map(|kind| queue.waiting.count_limited(kind)),
             oldest: WorkKind::ALL
@@ -186,6 +181,7 @@ impl WorkQueues {
             silent_streams: queue.streams.local_silent(),
             harmful: queue.harmful_items(),
             overdue: queue.overdue_activities().iter().map(|it| it.count).sum(),
+            ..HubLoad::default()
         };
         let mut hubs = self.hubs.lock();
         let now = self.now();
@@ -215,15 +211,8 @@ impl WorkQueues {
 }
 
 /// Number of open (unfinished) work items of a task hub. Includes both waiting and leased items.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HubBacklog {
-    /// Number of open orchestrator turns.
-    pub turns: u64,
-    /// Number of open activities.
-    pub activities: u64,
-    /// Number of entities with operations.
-    pub entities: u64,
-}
+/// An entity with operations counts as one item.
+pub type HubBacklog = Work;
 
 /// How many work items and worker streams a task hub has on this node. The value can also be the sum of several task
 /// hubs.

@@ -267,77 +267,81 @@ impl PartitionLeader {
         if previous.is_some() {
             self.stop_leading();
         }
-        if let Some(new_term) = term {
-            let open = Self::read_open_work(self.partition.clone()).await;
-            if *self.partition.leadership().borrow() != (Leadership::Leader { term: new_term }) {
-                // Another node became the leader during the scan. The next change of `leadership` starts this function
-                // again.
-                self.term = None;
-                let Dispatcher { terms, queues, .. } = &*self.dispatcher;
-                terms.begin_term(&self.partition, None, queues.next_id());
-                return;
-            }
-            tracing::debug!(
-                partition = %self.partition.id(),
-                open = open.len(),
-                told = leases.len(),
-                "this node now leads the partition and distributes its work"
-            );
-            metrics::gauge!(names::PARTITIONS_LED).increment(1.0);
-            if new_term > FIRST_TERM {
-                self.dispatcher.queues.wait_for_names();
-            }
-            let (sender, terminated) = mpsc::unbounded_channel();
-            let (partition, clock) = (self.partition.clone(), self.dispatcher.clock.clone());
-            let mut task = JoinSet::new();
-            task.spawn(termination::run(partition, clock, terminated));
-            // Look for terminations before `install_leases` removes the leased turns from `open`. Their workers may
-            // never answer.
-            open.iter().for_each(|open| termination::watch(&sender, &open.effect));
-            let permits = self.dispatcher.limiter.begin_term(&self.partition);
-            let open = self.lease_transfer.install_leases(&self.partition, leases, open);
-            #[cfg(feature = "testing")]
-            let open = if durahub_cluster::testing::Mistake::ForgetOpenWork.is_on() {
-                Vec::new()
-            } else {
-                open
-            };
-            if !is_transfer && self.may_have_kept_results(&open) {
-                tokio::time::sleep(KEPT_RESULTS_WAIT).await;
-                if *self.partition.leadership().borrow() != (Leadership::Leader { term: new_term })
-                {
-                    // The next leader sends this work.
-                    self.term = None;
-                    let Dispatcher { terms, queues, .. } = &*self.dispatcher;
-                    terms.begin_term(&self.partition, None, queues.next_id());
-                    return self.stop_leading();
-                }
-            }
-            self.queue_open_work(open);
-            self.terminations = Some((sender, task));
-            self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
-            self.refresh_next_timer();
-            let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
-            self.counting = Some(LeaderTask::start(|_| {
-                counting::run(partition.clone(), partitions.all().len() as u32)
-            }));
-            self.indexing = Some(LeaderTask::start(|_| indexing::run(partition.clone())));
-            let dispatcher = self.dispatcher.clone();
-            let keeper = keeper::run(
-                dispatcher.limiter.clone(),
-                move |hub| dispatcher.dispatch_ready(hub),
-                partition.clone(),
-                permits,
-            );
-            self.permit_keeper = Some(LeaderTask::start(|_| keeper));
-            self.schedules = Some(LeaderTask::start(|wake| {
-                schedules::run(self.dispatcher.clone(), partition.clone(), wake)
-            }));
-            self.sweeper = Some(LeaderTask::start(|wake| sweeper::run(partition.clone(), wake)));
-            self.outbox_delivery = Some(LeaderTask::start(|wake| {
-                outbox::run(partitions.clone(), partition.clone(), wake)
-            }));
+        let Some(new_term) = term else { return };
+        let open = Self::read_open_work(self.partition.clone()).await;
+        if !self.still_leads(new_term) {
+            // Another node became the leader during the scan. The next change of `leadership` starts this function
+            // again.
+            return self.abandon_term();
         }
+        tracing::debug!(
+            partition = %self.partition.id(),
+            open = open.len(),
+            told = leases.len(),
+            "this node now leads the partition and distributes its work"
+        );
+        metrics::gauge!(names::PARTITIONS_LED).increment(1.0);
+        if new_term > FIRST_TERM {
+            self.dispatcher.queues.wait_for_names();
+        }
+        let (sender, terminated) = mpsc::unbounded_channel();
+        let (partition, clock) = (self.partition.clone(), self.dispatcher.clock.clone());
+        let mut task = JoinSet::new();
+        task.spawn(termination::run(partition, clock, terminated));
+        // Look for terminations before `install_leases` removes the leased turns from `open`. Their workers may
+        // never answer.
+        open.iter().for_each(|open| termination::watch(&sender, &open.effect));
+        let permits = self.dispatcher.limiter.begin_term(&self.partition);
+        let open = self.lease_transfer.install_leases(&self.partition, leases, open);
+        #[cfg(feature = "testing")]
+        let open = if durahub_cluster::testing::Mistake::ForgetOpenWork.is_on() {
+            Vec::new()
+        } else {
+            open
+        };
+        if !is_transfer && self.may_have_kept_results(&open) {
+            tokio::time::sleep(KEPT_RESULTS_WAIT).await;
+            if !self.still_leads(new_term) {
+                // The next leader sends this work.
+                self.abandon_term();
+                return self.stop_leading();
+            }
+        }
+        self.queue_open_work(open);
+        self.terminations = Some((sender, task));
+        self.dispatcher.terms.set_queue_complete(&self.partition, new_term);
+        self.refresh_next_timer();
+        let (partition, partitions) = (&self.partition, &self.dispatcher.partitions);
+        self.counting = Some(LeaderTask::start(|_| {
+            counting::run(partition.clone(), partitions.all().len() as u32)
+        }));
+        self.indexing = Some(LeaderTask::start(|_| indexing::run(partition.clone())));
+        let dispatcher = self.dispatcher.clone();
+        let keeper = keeper::run(
+            dispatcher.limiter.clone(),
+            move |hub| dispatcher.dispatch_ready(hub),
+            partition.clone(),
+            permits,
+        );
+        self.permit_keeper = Some(LeaderTask::start(|_| keeper));
+        self.schedules = Some(LeaderTask::start(|wake| {
+            schedules::run(self.dispatcher.clone(), partition.clone(), wake)
+        }));
+        self.sweeper = Some(LeaderTask::start(|wake| sweeper::run(partition.clone(), wake)));
+        self.outbox_delivery = Some(LeaderTask::start(|wake| {
+            outbox::run(partitions.clone(), partition.clone(), wake)
+        }));
+    }
+
+    fn still_leads(&self, term: u64) -> bool {
+        *self.partition.leadership().borrow() == Leadership::Leader { term }
+    }
+
+    /// Gives up a term that has ended before the leader could begin its duties.
+    fn abandon_term(&mut self) {
+        self.term = None;
+        let Dispatcher { terms, queues, .. } = &*self.dispatcher;
+        terms.begin_term(&self.partition, None, queues.next_id());
     }
 
     /// Whether an activity or an entity batch is old enough to have ended during a long time without a leader.
@@ -355,7 +359,7 @@ impl PartitionLeader {
     pub(crate) async fn resume_after_transfer(&mut self) {
         let Some(term) = self.term else { return };
         let open = Self::read_open_work(self.partition.clone()).await;
-        let still_leads = *self.partition.leadership().borrow() == (Leadership::Leader { term });
+        let still_leads = self.still_leads(term);
         // Work that became ready during the scan is not lost: the engine's notifications about it are queued, and are
         // handled after this function returns.
         if still_leads && self.dispatcher.terms.cancel_transfer(&self.partition, term) {

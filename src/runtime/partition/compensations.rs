@@ -21,9 +21,10 @@ pub async fn is_needed(
     hub: HubId,
     node: &TreeNode,
 ) -> Result<bool, Error> {
-    Ok(node.due_handler.is_some()
+    let is_due = |it: &TreeNode| it.due_handler.is_some();
+    Ok(is_due(node)
         || (node.is_below_handler && has_due_root(partitions, hub, node).await?)
-        || (node.has_failed && has_due_descendant(partitions, hub, node).await?))
+        || (node.has_failed && reader::has_descendant(partitions, hub, node, is_due).await?))
 }
 
 async fn has_due_root(partitions: &Partitions, hub: HubId, node: &TreeNode) -> Result<bool, Error> {
@@ -40,12 +41,4 @@ async fn has_due_root(partitions: &Partitions, hub: HubId, node: &TreeNode) -> R
         next = parent.parent;
     }
     Ok(false)
-}
-
-async fn has_due_descendant(
-    partitions: &Partitions,
-    hub: HubId,
-    node: &TreeNode,
-) -> Result<bool, Error> {
-    reader::has_descendant(partitions, hub, node, |it| it.due_handler.is_some()).await
 }

@@ -19,6 +19,7 @@ pub const RATE: &str = "RATE";
 pub const TEXTS: &str = "TEXTS";
 pub const SWITCH: &str = "yes|no";
 const DURATION: &str = "DURATION";
+const TIME_OR_OFF: &str = "write a duration such as 2m, or off";
 const TIME_OR_NEVER: &str = "write a duration such as 2m, or off, or never";
 const ALL_KINDS: &[WorkKind] = &[WorkKind::Orchestrator, WorkKind::Activity, WorkKind::Entity];
 
@@ -93,10 +94,7 @@ pub const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: ALL_KINDS,
         is_per_tag: true,
         get: |limit| limit.grace_milliseconds.map(time_text),
-        set: |limit, text| {
-            time(text, "write a duration such as 2m, or off")
-                .map(|it| limit.grace_milliseconds = it)
-        },
+        set: |limit, text| time(text, TIME_OR_OFF).map(|it| limit.grace_milliseconds = it),
     },
     LimitOption {
         name: "lease",
@@ -108,10 +106,7 @@ pub const LIMIT_OPTIONS: &[LimitOption] = &[
         kinds: &[WorkKind::Activity],
         is_per_tag: false,
         get: |limit| limit.lease_milliseconds.map(time_text),
-        set: |limit, text| {
-            time(text, "write a duration such as 2m, or off")
-                .map(|it| limit.lease_milliseconds = it)
-        },
+        set: |limit, text| time(text, TIME_OR_OFF).map(|it| limit.lease_milliseconds = it),
     },
     LimitOption {
         name: "timeout",

@@ -10,7 +10,6 @@ use durahub_proto::peer::change_replicas::Change;
 use durahub_proto::peer::{ChangeReplicas, Member};
 
 use super::*;
-use crate::admission::admit_all;
 use crate::config::BatchSizes;
 use crate::machine::{ApplyOutcome, Changes, GroupId, Rows, Stamp, StateMachine};
 use crate::peer::{Call, Method, NoPeers, SnapshotBody};
@@ -85,14 +84,12 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         limits: BatchSizes {
             command_bytes: 1 << 20,
             entry_bytes: 1 << 20,
-            entry_commands: 100,
             in_flight: 1,
-            waiting: 100,
             timeout: Duration::from_secs(5),
         },
         stamp: Arc::new(|| (1, 2)),
         session: 1,
-        admit: admit_all(),
+        admit: Arc::new(|_| Ok(())),
         common_command_set: AtomicU32::new(0),
     })
 }

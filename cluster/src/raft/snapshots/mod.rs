@@ -35,7 +35,7 @@ use crate::store::files::sync_dir;
 use crate::store::log::flusher::Flusher;
 use crate::store::space::RowTotals;
 use crate::store::state::rows::StateRows;
-use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader};
+use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader, invalid};
 use crate::store::{KeySpace, KeyValueEngine, closed, damaged, keys};
 
 /// Creates, sends and installs the snapshots of one Raft group.
@@ -110,12 +110,8 @@ impl SnapshotStore {
         if applied.last.is_none() || !self.is_running.load(Ordering::Acquire) {
             return None;
         }
-        let (cluster, group, rows) = (self.cluster, self.group.0, Arc::clone(rows));
-        let open = move || {
-            let stream = snapshot::SnapshotStream::new(cluster, group, rows.dump()?);
-            Ok(Box::new(stream) as Box<dyn io::Read + Send>)
-        };
-        Some(Snapshot { meta: meta_of(applied), snapshot: SnapshotBody::Live(Arc::new(open)) })
+        let snapshot = SnapshotBody::live(self.cluster, self.group.0, Arc::clone(rows));
+        Some(Snapshot { meta: meta_of(applied), snapshot })
     }
 
     /// Checks a received snapshot completely and returns its position and membership.
@@ -284,10 +280,6 @@ impl RaftSnapshotBuilder<TypeConfig> for CompactionPointBuilder {
 
 fn meta_of(applied: &AppliedState) -> SnapshotMeta {
     SnapshotMeta { last_log_id: applied.last, last_membership: applied.membership.clone() }
-}
-
-fn invalid(message: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]

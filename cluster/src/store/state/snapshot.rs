@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, Bytes};
 
 use super::dump::Dump;
+use super::rows::StateRows;
 use super::snapshot_file;
 
 const MAGIC: &[u8; 6] = b"DHSNAP";
@@ -54,6 +55,13 @@ impl std::fmt::Debug for SnapshotBody {
 }
 
 impl SnapshotBody {
+    pub(crate) fn live(cluster: [u8; 16], group: u32, rows: Arc<StateRows>) -> Self {
+        Self::Live(Arc::new(move || {
+            let stream = SnapshotStream::new(cluster, group, rows.dump()?);
+            Ok(Box::new(stream) as Box<dyn Read + Send>)
+        }))
+    }
+
     /// Opens the snapshot for reading. Reads block the calling thread. Repeat a read that fails with `Interrupted`.
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
@@ -276,6 +284,6 @@ fn corrupt_block() -> io::Error {
     invalid("a block of the snapshot is corrupt")
 }
 
-fn invalid(message: &str) -> io::Error {
+pub(crate) fn invalid(message: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -11,9 +11,7 @@ use crate::decide::Plan;
 use crate::read::{self, GetChildren, Query as _};
 use crate::reply::{CommandResult, Reply};
 use crate::state::long_keys::child_key;
-use crate::state::message::{
-    ChildRef, MessageBody, ParentRef, TerminateChildrenMessage, TerminateMessage,
-};
+use crate::state::message::{ChildRef, MessageBody, TerminateChildrenMessage};
 use crate::state::tables::{CHILD_INDEX, CHILDREN_BY_PARENT, INSTANCES};
 use crate::state::{ChildIndex, InstanceKey, InstanceRecord, Receipt, TerminationCascade};
 use crate::view::{MeteredView, continue_if};
@@ -58,36 +56,22 @@ pub(crate) fn index_children(plan: &mut Plan<'_>, command: IndexChildren) -> Com
 pub(crate) fn terminate_children(
     plan: &mut Plan<'_>,
     partition: u32,
-    message: TerminateChildrenMessage,
+    mut message: TerminateChildrenMessage,
 ) {
-    let TerminateChildrenMessage { children, output, cancel, mut receipt, no_handler } = message;
-    let (hub, found) = (children.hub, children.run(plan.view));
+    let (hub, found) = (message.children.hub, message.children.run(plan.view));
     for child in found.children {
-        let from = Some(ParentRef { instance: children.parent.instance.clone(), link: child.link });
-        let message = TerminateMessage {
-            output: output.clone(),
-            recurse: true,
-            from,
-            cancel: cancel.clone(),
-            receipt: plan.split_receipt(&mut receipt),
-            no_handler,
-        };
-        let unused = terminate_by_message(plan, &InstanceKey::new(hub, child.instance), message);
-        if let (Some(receipt), Some(unused)) = (&mut receipt, unused) {
+        let share = plan.split_receipt(&mut message.receipt);
+        let at = InstanceKey::new(hub, child.instance);
+        let unused = terminate_by_message(plan, &at, message.for_child(child.link, share));
+        if let (Some(receipt), Some(unused)) = (&mut message.receipt, unused) {
             receipt.share ^= unused.share;
         }
     }
     if let Some(after) = found.next {
-        let message = TerminateChildrenMessage {
-            children: GetChildren { after, ..children },
-            output,
-            cancel,
-            receipt,
-            no_handler,
-        };
+        message.children.after = after;
         plan.send_to_partition(hub, partition, MessageBody::TerminateChildren(message));
     } else {
-        plan.return_receipts(hub, receipt);
+        plan.return_receipts(hub, message.receipt);
     }
 }
 

@@ -166,17 +166,11 @@ impl Plan<'_> {
                     Some(OrchestrationStatus::Terminated),
                 );
                 self.report_handler_status(at, record, OrchestrationStatus::Terminated);
-                if !self.has(Feature::Families) {
-                    // The parent was not told.
-                } else if let Some(parent) = record.parent() {
+                // In older command sets, the parent was not told.
+                if let Some(parent) = record.parent().filter(|_| self.has(Feature::Families)) {
                     let text =
                         format!("sub-orchestration {} was replaced by a new start", at.instance);
-                    self.answer(
-                        at.hub,
-                        parent,
-                        None,
-                        Some(failure("SubOrchestrationTerminated", text)),
-                    );
+                    self.fail_child(at.hub, parent, failure("SubOrchestrationTerminated", text));
                 }
             }
             // These have reported their end before.

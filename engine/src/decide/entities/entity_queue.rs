@@ -40,13 +40,8 @@ pub(crate) fn delay(plan: &mut Plan<'_>, at: &InstanceKey, operation: Operation,
     // take their place and make the key unique.
     let item =
         ActionKey { at: at.clone(), generation: position.sequence, number: position.sub.into() };
-    let timer = TimerRecord {
-        format: FORMAT,
-        kind: TimerKind::Signal.into(),
-        due,
-        operation: Some(operation),
-        ..Default::default()
-    };
+    let timer =
+        TimerRecord { operation: Some(operation), ..TimerRecord::new(TimerKind::Signal, due) };
     plan.store_timer(item, timer);
 }
 

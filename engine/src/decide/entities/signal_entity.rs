@@ -9,12 +9,10 @@ use crate::command::SignalEntity;
 use crate::decide::Plan;
 use crate::decide::instances::start::new_execution_id;
 use crate::event::{NO_ID, history};
-use crate::reply::{CommandResult, Rejection, Reply};
+use crate::reply::{CommandResult, Reply};
 use crate::state::long_keys::request_id_key;
 use crate::state::tables::{REQUEST_IDS, TIMERS};
-use crate::state::{
-    ActionKey, FORMAT, GenerationRef, InstanceKey, Operation, TimerKind, TimerRecord,
-};
+use crate::state::{ActionKey, GenerationRef, InstanceKey, Operation, TimerKind, TimerRecord};
 use crate::time::nanos;
 use crate::{Event, read};
 
@@ -37,9 +35,7 @@ pub(crate) fn signal_entity(plan: &mut Plan<'_>, command: SignalEntity) -> Comma
         ..
     } = command.request;
     let at = InstanceKey::new(command.hub, instance_id);
-    if read::hub_closed(plan.view, at.hub) {
-        return Err(Rejection::HubDeleted);
-    }
+    plan.check_hub(at.hub)?;
     // A repeated request succeeds even if the queue of the entity is full, because the first request has already added
     // the operation.
     if !store_request_id(plan, &at, &request_id) {
@@ -91,11 +87,7 @@ fn store_request_id(plan: &mut Plan<'_>, at: &InstanceKey, id: &str) -> bool {
 /// instance.
 pub(crate) fn request_ids_timer(hub: u32, period: u32) -> (ActionKey, TimerRecord) {
     let item = ActionKey { at: InstanceKey::new(hub, ""), generation: period.into(), number: 0 };
-    (item, deletion_timer((i64::from(period) + 2).saturating_mul(PERIOD)))
-}
-
-fn deletion_timer(due: i64) -> TimerRecord {
-    TimerRecord { format: FORMAT, kind: TimerKind::Forget.into(), due, ..Default::default() }
+    (item, TimerRecord::new(TimerKind::Forget, (i64::from(period) + 2).saturating_mul(PERIOD)))
 }
 
 /// Deletes request ids of an old period. If there are too many for one command, stores a timer that deletes the rest.
@@ -104,10 +96,8 @@ pub(crate) fn delete_request_ids(plan: &mut Plan<'_>, item: &ActionKey) {
     let range = REQUEST_IDS.with((item.at.hub, period)).range;
     let keys = read::deletable_rows(plan.view, &[range], DELETED_REQUEST_IDS, usize::MAX).keys;
     if keys.len() == DELETED_REQUEST_IDS {
-        plan.store_timer(
-            item.clone(),
-            deletion_timer(plan.stamp.now.saturating_add(DELETION_PAUSE)),
-        );
+        let due = plan.stamp.now.saturating_add(DELETION_PAUSE);
+        plan.store_timer(item.clone(), TimerRecord::new(TimerKind::Forget, due));
     }
     plan.push(Event::RowsDeleted { keys });
 }

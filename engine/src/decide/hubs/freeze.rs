@@ -10,14 +10,12 @@ use crate::command::{
     SetFrozen, SignalEntity, Start, Suspend, Terminate,
 };
 use crate::decide::Plan;
-use crate::reply::{CommandResult, Rejection, Reply};
+use crate::reply::{CommandResult, Reply};
 use crate::state::tables::FROZEN_HUBS;
 use crate::{Command, Effect, HubId, InstanceKey, View, read};
 
 pub(crate) fn set_frozen(plan: &mut Plan<'_>, command: SetFrozen) -> CommandResult {
-    if read::hub_closed(plan.view, command.hub) {
-        return Err(Rejection::HubDeleted);
-    }
+    plan.check_hub(command.hub)?;
     plan.set_frozen(command.hub, command.is_frozen);
     plan.emit(read::first_end_of(plan.view, command.hub).map(|due| Effect::TimerSet { due }));
     if read::periods_begin(plan.view, command.hub).is_none() {

@@ -58,17 +58,13 @@ fn delete(plan: &mut Plan<'_>, name: String, hub: &HubRecord) {
     let id = hub.id;
     plan.push(Event::HubDeleted { hub: DeletedHubRecord { format: FORMAT, id, name, deleted } });
     // The leaders release the permits of the task hub when its instances are deleted.
-    let ranges = [
+    plan.delete_ranges(&[
         JOBS.with(id).range,
         RUNNING_JOBS.with(id).range,
         WORK_LIMITS.with(id).range,
         FROZEN_HUBS.with(id).range,
         END_RULES.with(id).range,
-    ];
-    let keys = read::deletable_rows(plan.view, &ranges, usize::MAX, usize::MAX).keys;
-    if !keys.is_empty() {
-        plan.push(Event::RowsDeleted { keys });
-    }
+    ]);
     // Tell all nodes about the deletion now. `HubGone` reaches all of them, because every node has a replica of the
     // metadata group.
     plan.emit(Effect::HubGone { hub: id });

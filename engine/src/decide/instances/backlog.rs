@@ -18,11 +18,11 @@ use bytes::Bytes;
 
 use crate::command::Feature;
 use crate::decide::Plan;
-use crate::event::{EventCategory, NO_ID, is_fired_timer};
+use crate::event::{NO_ID, is_external, is_fired_timer};
 use crate::state::keys::{Raw, Table, Value};
 use crate::state::tables::{CHILDREN, INBOX, TASKS, TIMERS};
 use crate::state::{
-    ActionKey, Backlog, FORMAT, InstanceKey, InstanceRecord, Position, TimerKind, TimerRecord,
+    ActionKey, Backlog, InstanceKey, InstanceRecord, Position, TimerKind, TimerRecord,
 };
 use crate::view::{Overlay, View, continue_if};
 use crate::{Event, read};
@@ -50,14 +50,13 @@ const TIMER_NUMBER: u64 = u64::MAX;
 impl Plan<'_> {
     /// Whether a new event must go into the backlog. A timer follows the events that were in time for it.
     pub(crate) fn must_wait(&self, record: &InstanceRecord, event: &[u8]) -> bool {
-        let is_external = || EventCategory::of(event) == EventCategory::Raised;
         if record.events().in_backlog() > 0 {
-            return is_external() || is_fired_timer(event);
+            return is_external(event) || is_fired_timer(event);
         }
         if !self.has(Feature::Backlogs) {
             return false;
         }
-        record.events().bytes() + event.len() as u64 > EVENT_BYTES && is_external()
+        record.events().bytes() + event.len() as u64 > EVENT_BYTES && is_external(event)
     }
 
     /// After an external event, the caller must store `record`.
@@ -67,7 +66,7 @@ impl Plan<'_> {
         record: &mut InstanceRecord,
         event: Bytes,
     ) {
-        if EventCategory::of(&event) == EventCategory::Raised {
+        if is_external(&event) {
             record.events_mut().joined_backlog(&event);
         }
         let position = self.next_position().in_backlog();
@@ -166,14 +165,8 @@ impl Plan<'_> {
             }
         } else if !TIMERS.contains(rows, &item) {
             let pause = if backlog.has_waited { LATER_PAUSE } else { FIRST_PAUSE };
-            let timer = TimerRecord {
-                format: FORMAT,
-                kind: TimerKind::Backlog.into(),
-                due: self.clock.saturating_add(pause),
-                timer_id: NO_ID,
-                ..Default::default()
-            };
-            self.store_timer(item, timer);
+            let timer = TimerRecord::new(TimerKind::Backlog, self.clock.saturating_add(pause));
+            self.store_timer(item, TimerRecord { timer_id: NO_ID, ..timer });
         }
     }
 
@@ -348,7 +341,7 @@ pub(crate) fn note_reaction(record: &mut InstanceRecord, events: &[Bytes]) {
     let next_number = record.next_number();
     if let Some(backlog) =
         record.events_mut().backlog_mut().filter(|it| it.has_waited && !it.is_inherited)
-        && events.iter().all(|event| EventCategory::of(event) == EventCategory::Raised)
+        && events.iter().all(|event| is_external(event))
     {
         backlog.first_step = next_number;
         record.steps_mut().calls_left_behind();

@@ -129,15 +129,10 @@ impl Plan<'_> {
         self.send(at.hub, parent.instance(), MessageBody::ChildEnded(ended));
     }
 
-    /// Sends the result of a child to its parent.
-    pub(crate) fn answer(
-        &mut self,
-        hub: u32,
-        parent: &Parent,
-        result: Option<Text>,
-        failure: Option<TaskFailureDetails>,
-    ) {
-        let ended = ChildResultMessage { link: parent.link, result, failure, report: None };
+    /// Tells a parent that its child has failed, without a report.
+    pub(crate) fn fail_child(&mut self, hub: u32, parent: &Parent, failure: TaskFailureDetails) {
+        let ended =
+            ChildResultMessage { link: parent.link, failure: Some(failure), ..Default::default() };
         self.send(hub, parent.instance(), MessageBody::ChildEnded(ended));
     }
 

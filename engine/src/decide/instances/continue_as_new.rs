@@ -4,7 +4,7 @@ use bytes::Bytes;
 use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::{self, OrchestrationStatus};
 
-use super::start::add_execution_started;
+use super::start::execution_started;
 use super::turn::TurnCommit;
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
@@ -30,8 +30,10 @@ impl TurnCommit {
         let TurnCommit { at, record: mut old, processed, terminates_self, now, .. } = self;
         if let Some(count) = self.kept_generations {
             if count > 0 {
+                // The history gets its last turn. `end_generation` leaves it, because it is listed as kept.
                 self.appended.push(last_event(&action, now));
-                plan.keep_generation(&at, &mut old, self.appended, now);
+                plan.append(&at, &mut old, self.appended);
+                old.keep_generation(now);
             }
             plan.trim_kept_generations(&at, &mut old, count);
         }
@@ -45,7 +47,8 @@ impl TurnCommit {
         let next = plan.next_generation(now);
         let mut record =
             old.continued_as_new(next, action.new_version, action.tags, self.next_custom_status);
-        add_execution_started(plan, &at, &mut record, now, action.result);
+        let started = execution_started(&at, &record, now, action.result);
+        plan.add_to_inbox(&at, &mut record, started);
         if terminates_self {
             record.begin_terminating();
         }

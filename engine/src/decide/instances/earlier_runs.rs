@@ -18,10 +18,8 @@ impl Plan<'_> {
     /// Lists the current generation as one that a repair has replaced.
     pub(crate) fn remember_repaired(&self, record: &mut InstanceRecord) {
         let execution = record.execution(self.stamp.now);
-        if !self.has(Feature::SeparateRuns) {
-            return record.remember_predecessor(execution);
-        }
-        record.remember_predecessor(EarlierExecution { is_repaired: true, ..execution });
+        let is_repaired = self.has(Feature::SeparateRuns);
+        record.remember_predecessor(EarlierExecution { is_repaired, ..execution });
     }
 
     /// Lists the current generation as one that a next run has replaced.
@@ -31,11 +29,8 @@ impl Plan<'_> {
             return record.remember_predecessor(execution);
         }
         record.classify_predecessors();
-        let start_id = if !self.has(Feature::StartIdsOfRuns) {
-            None
-        } else {
-            record.start_id().map(str::to_owned)
-        };
+        let start_id =
+            record.start_id().filter(|_| self.has(Feature::StartIdsOfRuns)).map(str::to_owned);
         record.remember_predecessor(EarlierExecution { is_run: true, start_id, ..execution });
     }
 

@@ -5,7 +5,7 @@
 
 use crate::command::{ControlStep, Feature, HoldTurn};
 use crate::decide::Plan;
-use crate::event::{EventCategory, orchestrator_started};
+use crate::event::{is_external, orchestrator_started};
 use crate::repair::History;
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{Hold, InstanceKey, InstanceRecord};
@@ -45,8 +45,7 @@ pub(crate) fn drop_event(
 ) -> Option<()> {
     let mut inbox = read::inbox(plan.view, at, None);
     let index = inbox.iter().position(|(position, event)| {
-        EventCategory::of(event) == EventCategory::Raised
-            && read::hash_queued_event(*position, event) == hash
+        is_external(event) && read::hash_queued_event(*position, event) == hash
     })?;
     let (position, event) = inbox.remove(index);
     plan.push(Event::EventTaken { at: at.clone(), position });

@@ -3,26 +3,12 @@
 //! A subscription charges a card and continues as new, each month. With three kept generations, support can read the last three
 //! charges. The fourth month deletes the first one in its own command, so even a fast loop needs no further space and no sweeper.
 
-use bytes::Bytes;
-
 use crate::decide::Plan;
 use crate::state::keys::KeyRange;
 use crate::state::{HistoryRows, InstanceKey, InstanceRecord};
 use crate::{Event, read};
 
 impl Plan<'_> {
-    /// Completes the history with its last turn, and lists it. [`Plan::end_generation`] then leaves it.
-    pub(super) fn keep_generation(
-        &mut self,
-        at: &InstanceKey,
-        record: &mut InstanceRecord,
-        last_turn: Vec<Bytes>,
-        ended: i64,
-    ) {
-        self.append(at, record, last_turn);
-        record.keep_generation(ended);
-    }
-
     /// Deletes all kept histories but the `count` newest ones.
     pub(super) fn trim_kept_generations(
         &mut self,
@@ -57,7 +43,7 @@ impl Plan<'_> {
         }
     }
 
-    fn delete_ranges(&mut self, ranges: &[KeyRange]) {
+    pub(crate) fn delete_ranges(&mut self, ranges: &[KeyRange]) {
         let keys = read::deletable_rows(self.view, ranges, usize::MAX, usize::MAX).keys;
         if !keys.is_empty() {
             self.push(Event::RowsDeleted { keys });

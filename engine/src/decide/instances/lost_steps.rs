@@ -31,7 +31,7 @@ use super::turn::TurnCommit;
 use crate::command::Feature;
 use crate::decide::Plan;
 use crate::decide::repairs::step_control::hash_input;
-use crate::event::{EarlyEnd, EventCategory, EventExtension, event_type, extended, is_fired_timer};
+use crate::event::{EarlyEnd, EventExtension, event_type, extended, is_external, is_fired_timer};
 use crate::read;
 use crate::state::tables::TASKS;
 use crate::state::{InstanceKey, InstanceRecord, TimerRecord};
@@ -81,9 +81,7 @@ impl Rivals {
 impl Plan<'_> {
     /// Whether a timer or an event may already have won a race, although no turn has shown that yet.
     pub(crate) fn has_unanswered_rival(&self, at: &InstanceKey, record: &InstanceRecord) -> bool {
-        let is_rival = |event: &Bytes| {
-            is_fired_timer(event) || EventCategory::of(event) == EventCategory::Raised
-        };
+        let is_rival = |event: &Bytes| is_fired_timer(event) || is_external(event);
         record.is_suspended()
             || read::inbox_one_by_one(self.view, at, None).any(|(_, event)| is_rival(&event))
     }
@@ -142,8 +140,7 @@ impl TurnCommit {
         if !self.had_open_steps || !plan.has(Feature::LostSteps) {
             return;
         }
-        let event =
-            self.appended.iter().position(|it| EventCategory::of(it) == EventCategory::Raised);
+        let event = self.appended.iter().position(|it| is_external(it));
         let fired: Vec<_> = self.appended.iter().filter(|it| is_fired_timer(it)).collect();
         let is_part =
             |event: &Bytes| EventExtension::decode(&event[..]).is_ok_and(|it| it.may_be_timer_part);

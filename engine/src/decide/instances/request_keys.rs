@@ -8,7 +8,7 @@ use crate::reply::{self, CommandResult, Rejection, Reply};
 use crate::state::tables::{EVICTABLE_KEYS, EXPIRING_KEYS, REQUEST_KEYS, TIMERS};
 use crate::state::{ActionKey, FORMAT, InstanceKey, KeyKind, KeyRecord, TimerKind, TimerRecord};
 use crate::view::continue_if;
-use crate::{Effect, Event, View, read};
+use crate::{Effect, Event, View};
 
 /// The timer is due at a multiple of this many nanoseconds, so that one command deletes many keys.
 const DELETION_INTERVAL: i64 = 1_000_000_000;
@@ -50,9 +50,7 @@ impl Plan<'_> {
         at: &InstanceKey,
         key: &RequestKey,
     ) -> Result<Option<(String, KeyRecord)>, Rejection> {
-        if read::hub_closed(self.view, at.hub) {
-            return Err(Rejection::HubDeleted);
-        }
+        self.check_hub(at.hub)?;
         match key.find(self.view, at) {
             Some((id, earlier)) if key.has_content_of(&earlier) => Ok(Some((id, earlier))),
             Some(_) => Err(Rejection::KeyReused { instance: at.instance.clone() }),
@@ -107,8 +105,7 @@ pub(crate) fn apply_once(plan: &mut Plan<'_>, command: Keyed) -> CommandResult {
 pub(crate) fn expiry_timer(hub: u32, expires: i64) -> (ActionKey, TimerRecord) {
     let item = ActionKey { at: InstanceKey::new(hub, ""), generation: 0, number: TIMER_NUMBER };
     let due = (expires / DELETION_INTERVAL + 1).saturating_mul(DELETION_INTERVAL);
-    let kind = TimerKind::Forget.into();
-    (item, TimerRecord { format: FORMAT, kind, due, ..Default::default() })
+    (item, TimerRecord::new(TimerKind::Forget, due))
 }
 
 /// Deletes expired keys of a task hub, and sets the timer for the next ones.

@@ -17,8 +17,7 @@ use crate::event::{EarlyEnd, EventExtension, NO_ID, extended};
 use crate::repair::{History, Rewrite, Step, StepKind};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::state::{
-    ActionKey, FORMAT, InstanceKey, InstanceRecord, Request, Retry, TaskRecord, TimerKind,
-    TimerRecord,
+    ActionKey, InstanceKey, InstanceRecord, Request, Retry, TaskRecord, TimerKind, TimerRecord,
 };
 use crate::{Effect, Event, WorkClass, read};
 
@@ -100,13 +99,7 @@ impl Plan<'_> {
     fn begin_backoff(&mut self, item: &ActionKey, task: TaskRecord, backoff: i64) {
         let due = self.clock.saturating_add(backoff);
         let task = TaskRecord { scheduled: due, lost_deliveries: 0, ..task };
-        let timer = TimerRecord {
-            format: FORMAT,
-            kind: TimerKind::Retry.into(),
-            due,
-            timer_id: NO_ID,
-            ..Default::default()
-        };
+        let timer = TimerRecord { timer_id: NO_ID, ..TimerRecord::new(TimerKind::Retry, due) };
         self.push(Event::TaskOpened { item: item.next_attempt(), task: Box::new(task) });
         self.store_timer(item.next_attempt(), timer);
     }

@@ -13,7 +13,7 @@ use super::start::{has_family, next_run};
 use crate::command::{Feature, SendEvent};
 use crate::decide::Plan;
 use crate::decide::refusals::refusal;
-use crate::event::{EventCategory, NO_ID, history, start_of, with_start};
+use crate::event::{NO_ID, history, is_external, start_of, with_start};
 use crate::reply::{CommandResult, Rejection, Reply};
 use crate::rerun::{Clearance, Rerun};
 use crate::state::keys::Raw;
@@ -87,14 +87,7 @@ pub(crate) fn send_event(plan: &mut Plan<'_>, command: SendEvent) -> CommandResu
             }
             has_started = true;
             dropped_events = ended.as_ref().map_or(0, |it| undelivered_events(plan, &at, it));
-            let mut record = begin_run(
-                plan,
-                &at,
-                ended,
-                *start,
-                Origin { start_hash, ..Default::default() },
-                clearance,
-            );
+            let mut record = begin_run(plan, &at, ended, *start, start_hash, clearance);
             plan.add_to_inbox(&at, &mut record, event);
             plan.write(&at, record);
         }
@@ -119,12 +112,13 @@ fn begin_run(
     at: &InstanceKey,
     ended: Option<InstanceRecord>,
     start: wire::CreateInstanceRequest,
-    origin: Origin,
+    start_hash: Bytes,
     clearance: Clearance,
 ) -> InstanceRecord {
     // The activities that the last turn has scheduled are still executed (R4.26).
     let tasks = ended.as_ref().map(|it| TASKS.with((at, it.generation())).rows(plan.view));
     let position = plan.next_position();
+    let origin = Origin { start_hash, ..Default::default() };
     let record = next_run(plan, at, ended, start, origin, position, clearance);
     for (item, task) in tasks.into_iter().flatten() {
         plan.push(Event::TaskOpened { item, task: Box::new(task) });
@@ -139,7 +133,7 @@ fn undelivered_events(plan: &Plan<'_>, at: &InstanceKey, ended: &InstanceRecord)
     }
     let kept =
         (0..ended.kept().count()).filter_map(|number| KEPT_EVENTS.get(plan.view, (at, number)));
-    let external = kept.filter(|Raw(event)| EventCategory::of(event) == EventCategory::Raised);
+    let external = kept.filter(|Raw(event)| is_external(event));
     ended.kept().dropped().saturating_add(external.count() as u32)
 }
 
@@ -198,17 +192,13 @@ impl NextRun {
             events: 0,
             event_bytes: 0,
             backlog: Backlog { is_inherited: true, ..Default::default() },
-            suspension: if !plan.has(Feature::SeparateRuns) {
-                None
-            } else {
-                record.suspension().cloned()
-            },
+            suspension: record.suspension().filter(|_| plan.has(Feature::SeparateRuns)).cloned(),
         })
     }
 
     /// Returns whether an event stays in the inbox for this run.
     pub(crate) fn takes(&mut self, position: Position, event: &Bytes) -> bool {
-        if position < self.first_event || EventCategory::of(event) != EventCategory::Raised {
+        if position < self.first_event || !is_external(event) {
             return false;
         }
         self.events += 1;

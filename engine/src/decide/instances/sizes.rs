@@ -126,10 +126,7 @@ impl Plan<'_> {
 
     /// Returns the limit for the ids of orchestrations, from the fields of a command.
     pub(crate) fn id_limit(&self, length: u32, names_setting: bool) -> IdLimit {
-        if !self.has(Feature::IdBytes) {
-            return IdLimit { length, names_setting, limits_bytes: false };
-        }
-        IdLimit { length, names_setting, limits_bytes: true }
+        IdLimit { length, names_setting, limits_bytes: self.has(Feature::IdBytes) }
     }
 
     /// Returns the limit for the ids of entities, from that for the ids of orchestrations.

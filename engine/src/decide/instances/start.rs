@@ -15,7 +15,7 @@ use crate::rerun::{Clearance, Rerun};
 use crate::state::message::{Parent, StartMessage, StartRunMessage};
 use crate::state::tables::CHILDREN;
 use crate::state::{
-    EarlierExecutions, FORMAT, Identity, InstanceKey, InstanceRecord, NewGeneration, Origin, Phase,
+    EarlierExecutions, Identity, InstanceKey, InstanceRecord, NewGeneration, Origin, Phase,
     Position, Request, SkipReason, Successor, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
@@ -31,9 +31,7 @@ const RETRY_TIME: i64 = 60_000_000_000;
 pub(crate) fn start(plan: &mut Plan<'_>, command: Start) -> CommandResult {
     let request = command.request;
     let at = InstanceKey::new(command.hub, request.instance_id.clone());
-    if read::hub_closed(plan.view, at.hub) {
-        return Err(Rejection::HubDeleted);
-    }
+    plan.check_hub(at.hub)?;
     let existing = read::head(plan.view, &at);
     let start_id =
         request.execution_id.clone().filter(|id| command.is_repeatable && !id.is_empty());
@@ -150,7 +148,7 @@ fn start_unless_active(
         (Ok(clearance), old) if old.as_ref().is_none_or(InstanceRecord::is_terminal) => clearance,
         (answer, old) => {
             if let Some((parent, old)) = message.parent.as_ref().zip(old.as_ref()) {
-                plan.answer(at.hub, parent, None, Some(refusal_of_child(at, old, answer.err())));
+                plan.fail_child(at.hub, parent, refusal_of_child(at, old, answer.err()));
             }
             return;
         }
@@ -326,9 +324,7 @@ fn new_record_at(
     record.limit_time(plan.new_deadline(at, &record, due.unwrap_or(plan.clock)));
     plan.report_handler_status(at, &record, OrchestrationStatus::Running);
     if let Some(due) = due {
-        let item = record.await_start_time(at);
-        let kind = TimerKind::Start.into();
-        plan.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
+        plan.store_timer(record.await_start_time(at), TimerRecord::new(TimerKind::Start, due));
     }
     let started = execution_started(at, &record, now, request.input);
     plan.insert_into_inbox(at, &mut record, position, started);
@@ -336,19 +332,8 @@ fn new_record_at(
     record
 }
 
-/// Puts `executionStarted` into the inbox of an orchestration. Each generation begins with this event.
-pub(crate) fn add_execution_started(
-    plan: &mut Plan<'_>,
-    at: &InstanceKey,
-    record: &mut InstanceRecord,
-    now: i64,
-    input: Option<Text>,
-) {
-    let started = execution_started(at, record, now, input);
-    plan.add_to_inbox(at, record, started);
-}
-
-fn execution_started(
+/// Encodes `executionStarted`. Each generation begins with this event.
+pub(crate) fn execution_started(
     at: &InstanceKey,
     record: &InstanceRecord,
     now: i64,

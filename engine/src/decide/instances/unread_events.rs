@@ -23,7 +23,7 @@ use durahub_proto::wire::history_event::EventType;
 use super::turn::TurnCommit;
 use crate::command::Feature;
 use crate::decide::Plan;
-use crate::event::{EventCategory, event_type};
+use crate::event::{event_type, is_external};
 use crate::read;
 
 impl TurnCommit {
@@ -79,10 +79,6 @@ fn in_order_of_arrival(
     }
     sorted.reverse();
     Some(sorted)
-}
-
-fn is_external(event: &Bytes) -> bool {
-    EventCategory::of(event) == EventCategory::Raised
 }
 
 /// Returns the name and the input by which an external event is recognized. Other events can be many and large, so they are

@@ -65,9 +65,7 @@ fn write_job(plan: &mut Plan<'_>, job: JobRecord) {
 pub(crate) fn advance_job(plan: &mut Plan<'_>, command: &AdvanceJob) -> CommandResult {
     let (filter, number) = (&command.spec.filter, command.number);
     let hub = filter.hub;
-    if read::hub_closed(plan.view, hub) {
-        return Err(Rejection::HubDeleted);
-    }
+    plan.check_hub(hub)?;
     let mut progress = JOB_PROGRESS.get(plan.view, (hub, number)).unwrap_or_default();
     // The clock of this leader can be behind. An orchestration that restarted before `as_of` would match again.
     let is_early = filter.as_of.is_none_or(|as_of| plan.stamp.now < as_of);

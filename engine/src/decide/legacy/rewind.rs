@@ -17,7 +17,7 @@ use crate::reply::{CommandResult, Rejection, Reply};
 use crate::rerun::Clearance;
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, Request, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, Request, TimerKind, TimerRecord,
 };
 use crate::time::nanos;
 use crate::{Event, read};
@@ -118,9 +118,7 @@ fn begin_rewound_generation(
     }
     for (timer_id, fire_at) in timers {
         let due = fire_at.as_ref().map_or(plan.stamp.now, nanos);
-        let kind = TimerKind::Timer.into();
-        let timer =
-            TimerRecord { format: FORMAT, kind, due, timer_id, fire_at, ..Default::default() };
+        let timer = TimerRecord { timer_id, fire_at, ..TimerRecord::new(TimerKind::Timer, due) };
         plan.store_timer(record.next_key(at), timer);
     }
     let rewound = wire::ExecutionRewoundEvent {

@@ -11,7 +11,7 @@ use super::repair::{self, Goal, RepairRequest};
 use crate::command::{RepairFamily, RepairOptions, RepairPlan, RepairWay};
 use crate::decide::Plan;
 use crate::decide::endings::generation_end::Ending;
-use crate::decide::instances::start::add_execution_started;
+use crate::decide::instances::start::execution_started;
 use crate::event::failure;
 use crate::read;
 use crate::reply::{CommandResult, Rejection, Reply};
@@ -40,7 +40,7 @@ pub(crate) fn follow_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: Rewi
             at.instance
         );
         let details = known.map_or_else(|| failure("SubOrchestrationLost", text), |it| *it);
-        return plan.answer(at.hub, &parent, None, Some(details));
+        return plan.fail_child(at.hub, &parent, details);
     };
     // The ancestors continue, so they were not undone.
     record.follow_parent(parent);
@@ -104,7 +104,8 @@ fn start_over(
     plan.note_run(&mut old, Rerun::StartOver);
     let mut record = old.started_over(plan.next_generation(now), clearance);
     plan.ask_handled_instance(at, &mut record);
-    add_execution_started(plan, at, &mut record, now, input);
+    let started = execution_started(at, &record, now, input);
+    plan.add_to_inbox(at, &mut record, started);
     unseen.into_iter().for_each(|event| plan.add_to_inbox(at, &mut record, event));
     record.limit_time(plan.new_deadline(at, &record, plan.clock));
     plan.write(at, record);

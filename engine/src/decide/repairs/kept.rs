@@ -10,7 +10,7 @@ use durahub_proto::wire::history_event::EventType;
 
 use crate::command::Feature;
 use crate::decide::Plan;
-use crate::event::{EventCategory, event_type, is_call_result};
+use crate::event::{EventCategory, event_type, is_call_result, is_external};
 use crate::sizes::InstanceSizes;
 use crate::state::tables::KEPT_EVENTS;
 use crate::state::{InstanceKey, InstanceRecord, Phase};
@@ -79,7 +79,7 @@ impl Plan<'_> {
     pub(crate) fn unseen_events(&self, at: &InstanceKey, record: &InstanceRecord) -> Vec<Bytes> {
         let kept = read::unprocessed_events(self.view, at, record).into_iter();
         let unseen = kept.skip(record.events_seen_by_handler());
-        unseen.filter(|event| EventCategory::of(event) == EventCategory::Raised).collect()
+        unseen.filter(|event| is_external(event)).collect()
     }
 
     /// Deletes the inbox and the kept events of an orchestration that is deleted, replaced or repaired.

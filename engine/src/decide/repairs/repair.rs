@@ -19,7 +19,7 @@ use crate::decide::instances::outgoing::start_child;
 use crate::decide::instances::retries::overtaken_before_repair;
 use crate::decide::instances::start::start_by_message;
 use crate::decide::legacy::take_back::earlier_attempt;
-use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, time_of};
+use crate::event::{EventCategory, EventExtension, NO_ID, failure, history, is_external, time_of};
 use crate::repair::{
     ChildNeed, ExpectedTurn, History, Mode, RESET_TAG, Rewrite, Step, StepKind, StepRef, Subject,
     TERMINATED, TimerShift,
@@ -28,8 +28,8 @@ use crate::reply::{CommandResult, Rejection, Reply};
 use crate::rerun::Rerun;
 use crate::state::message::{ChildRef, MessageBody, Parent, RewindMessage};
 use crate::state::{
-    ActionKey, ChildRecord, FORMAT, InstanceKey, InstanceRecord, NextAttempt, Phase, RepairTurn,
-    Request, SkipReason, TimerKind, TimerRecord,
+    ActionKey, ChildRecord, InstanceKey, InstanceRecord, NextAttempt, Phase, RepairTurn, Request,
+    SkipReason, TimerKind, TimerRecord,
 };
 use crate::time::{nanos, timestamp};
 use crate::{Event, read};
@@ -92,7 +92,7 @@ pub(crate) fn repair_by_parent(plan: &mut Plan<'_>, at: &InstanceKey, message: R
         // The child was purged or replaced after the check of the reset. A new start would repeat its steps.
         let text =
             format!("sub-orchestration {} was terminated, and no longer exists", at.instance);
-        return plan.answer(at.hub, &Parent { info, link }, None, Some(failure(TERMINATED, text)));
+        return plan.fail_child(at.hub, &Parent { info, link }, failure(TERMINATED, text));
     };
     let deferred_at = options.as_ref().and_then(|it| it.deferred_at);
     let has_ended_later = deferred_at.is_some_and(|time| old.completed() > Some(time));
@@ -248,8 +248,7 @@ impl Source<'_> {
             events.push(copy_event(past, index, record));
         }
         if plan.has(Feature::Backlogs) {
-            let external =
-                events.iter().filter(|it| EventCategory::of(it) == EventCategory::Raised);
+            let external = events.iter().filter(|it| is_external(it));
             record.events_mut().count_bytes(external.map(|it| it.len() as u64).sum());
         }
         append_all(plan, at, record, events);
@@ -327,14 +326,12 @@ impl Source<'_> {
         {
             match (past.event(step.first), &step.child) {
                 (Some(EventType::TimerCreated(created)), _) if step.last.is_none() => {
+                    let due = created.fire_at.as_ref().map_or(plan.stamp.now, nanos);
                     let timer = TimerRecord {
-                        format: FORMAT,
-                        kind: TimerKind::Timer.into(),
-                        due: created.fire_at.as_ref().map_or(plan.stamp.now, nanos),
                         timer_id: past.events[step.first].event_id,
                         fire_at: created.fire_at,
                         later_steps: turn.map_or(0, |turn| later_steps(step, turn)),
-                        ..Default::default()
+                        ..TimerRecord::new(TimerKind::Timer, due)
                     };
                     plan.store_timer(record.next_key(at), timer);
                     record.steps_mut().begun(1);

@@ -4,7 +4,7 @@
 
 use crate::decide::Plan;
 use crate::repair::{History, Rewrite, StepKind};
-use crate::state::{FORMAT, InstanceKey, InstanceRecord, Suspension, TimerKind, TimerRecord};
+use crate::state::{InstanceKey, InstanceRecord, Suspension, TimerKind, TimerRecord};
 use crate::time::nanos;
 
 impl Plan<'_> {
@@ -18,9 +18,7 @@ impl Plan<'_> {
     ) {
         let start_time = record.scheduled_start().as_ref().map(nanos);
         if let Some(due) = start_time.filter(|due| rewrite.end == 0 && *due > self.clock) {
-            let item = record.await_start_time(at);
-            let kind = TimerKind::Start.into();
-            self.store_timer(item, TimerRecord { format: FORMAT, kind, due, ..Default::default() });
+            self.store_timer(record.await_start_time(at), TimerRecord::new(TimerKind::Start, due));
         }
         let last = past.steps.iter().rfind(|step| step.kind == StepKind::Suspension);
         if let Some(step) = last.filter(|step| step.last.is_none()) {

@@ -29,9 +29,7 @@ const RUNS_KEPT: usize = 20;
 
 pub(crate) fn put_schedule(plan: &mut Plan<'_>, command: PutSchedule) -> CommandResult {
     let (request, now) = (command.request, plan.clock);
-    if read::hub_closed(plan.view, command.hub) {
-        return Err(Rejection::HubDeleted);
-    }
+    plan.check_hub(command.hub)?;
     let at = InstanceKey::new(command.hub, request.name);
     let stored = SCHEDULES.get(plan.view, &at);
     match (request.revision, &stored) {
@@ -147,9 +145,9 @@ pub(crate) fn advance_schedule(plan: &mut Plan<'_>, command: AdvanceSchedule) ->
         let id = run.instance_id(&schedule.at.instance);
         if is_too_late {
             record.omitted.missed += 1;
-        } else if !plan.has(Feature::LeaderClock) {
-            schedule.add_run(plan, run, due, overlap);
-        } else if record.runs.iter().any(|it| it.instance_id == id) {
+        } else if plan.has(Feature::LeaderClock)
+            && record.runs.iter().any(|it| it.instance_id == id)
+        {
             // A time can come again after a clock was ahead, and its orchestration may have been purged.
             record.omitted.existing += 1;
         } else {

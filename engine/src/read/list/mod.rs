@@ -22,6 +22,7 @@ use durahub_proto::wire::{self, OrchestrationStatus};
 use self::term_search::{IndexedCondition, SORTED_MAX, sorted_by_id, sparsest};
 use self::time_scan::{Candidates, Search};
 use super::instance::{cause_chain, excerpt, failure_chain, head, short_error_type, state_of};
+use super::query::ListInstances;
 use super::retrying::{RetriedStep, is_at_step, retried_step};
 use crate::state::keys::{Rows, TextPrefix};
 use crate::state::tables::{INSTANCES, INSTANCES_BY_CREATION, INSTANCES_BY_END, ListIndex};
@@ -218,7 +219,7 @@ impl ListFilter {
             && self
                 .as_of
                 .is_none_or(|as_of| record.completed().unwrap_or_else(|| record.created()) < as_of)
-            && self.includes_update(record.updated())
+            && self.updated_before.is_none_or(|before| record.updated() < before)
     }
 
     fn includes_id(&self, at: &InstanceKey) -> bool {
@@ -228,8 +229,9 @@ impl ListFilter {
 
     /// Tests what the start of the orchestration has set.
     fn includes_origin(&self, record: &InstanceRecord) -> bool {
-        self.includes_name_and_tags(record.name(), record.tags())
-            && self.includes_parent(record.parent_instance())
+        (self.name.is_empty() || self.name == record.name())
+            && self.tags.iter().all(|(key, value)| record.tags().get(key) == Some(value))
+            && (self.parent.is_empty() || record.parent_instance() == Some(self.parent.as_str()))
             && self.version.as_ref().is_none_or(|version| version == record.filter_version())
             && self.is_root.is_none_or(|is_root| is_root == record.parent().is_none())
             && self.is_handler.is_none_or(|is_handler| is_handler == record.is_handler())
@@ -291,26 +293,6 @@ impl ListFilter {
         cause_chain(failure.into_iter(), has_inner_errors)
     }
 
-    /// Whether `name` and `tags` match the filter.
-    pub(crate) fn includes_name_and_tags(
-        &self,
-        name: &str,
-        tags: &BTreeMap<String, String>,
-    ) -> bool {
-        (self.name.is_empty() || self.name == name)
-            && self.tags.iter().all(|(key, value)| tags.get(key) == Some(value))
-    }
-
-    /// Whether `parent` matches the filter.
-    pub(crate) fn includes_parent(&self, parent: Option<&str>) -> bool {
-        self.parent.is_empty() || parent == Some(self.parent.as_str())
-    }
-
-    /// Whether `updated`, the time of an orchestration's last update, matches the filter.
-    pub(crate) fn includes_update(&self, updated: i64) -> bool {
-        self.updated_before.is_none_or(|before| updated < before)
-    }
-
     /// Whether the filter tests a field that only the instance record has.
     fn needs_record(&self) -> bool {
         !self.name.is_empty()
@@ -354,20 +336,17 @@ pub fn list(
     read_slice(view, Search { list, after, newest_first: false }, limit)
 }
 
-/// Like [`list`], but the newest orchestrations come first. Orchestrations with equal times are still ordered by id. A
-/// list that is ordered by id stays the same.
-pub(crate) fn newest_first(
-    view: &dyn View,
-    list: &ListFilter,
-    after: Option<&ListCursor>,
-    limit: usize,
-) -> ListSlice {
-    read_slice(view, Search { list, after, newest_first: list.order() != ListOrder::Id }, limit)
+impl ListInstances {
+    pub(super) fn answer(&self, view: &dyn View) -> ListSlice {
+        let newest_first = self.newest_first && self.list.order() != ListOrder::Id;
+        let search = Search { list: &self.list, after: self.after.as_ref(), newest_first };
+        read_slice(view, search, self.limit as usize)
+    }
 }
 
 /// Returns the state of the orchestration at `cursor`. Returns `None` if the orchestration has moved or left the list
 /// since the cursor was read.
-pub(crate) fn listed_state(
+pub(super) fn listed_state(
     view: &dyn View,
     list: &ListFilter,
     cursor: &ListCursor,

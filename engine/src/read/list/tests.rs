@@ -26,10 +26,11 @@ impl CountingPartition {
 }
 
 /// Returns the instance ids of all pages of a list that begins with the newest instance.
-fn newest(partition: &CountingPartition, list: &ListFilter, limit: usize) -> Vec<String> {
+fn newest(partition: &CountingPartition, list: &ListFilter, limit: u32) -> Vec<String> {
     let (mut ids, mut after) = (Vec::new(), None);
     loop {
-        let slice = super::newest_first(partition, list, after.as_ref(), limit);
+        let slice = ListInstances { list: list.clone(), after, limit, newest_first: true }
+            .answer(partition);
         ids.extend(slice.cursors.into_iter().map(|cursor| cursor.instance));
         after = slice.reached;
         if after.is_none() {
@@ -184,7 +185,8 @@ fn a_page_of_the_newest_instances_reads_few_rows() {
         let (mut after, mut next, mut rows) = (None, count, 0);
         for _page in 0..4 {
             partition.read.set(0);
-            let slice = super::newest_first(&partition, &list, after.as_ref(), 25);
+            let slice = ListInstances { list: list.clone(), after, limit: 25, newest_first: true }
+                .answer(&partition);
             assert_eq!(slice.rows as usize, partition.read.get(), "the slice says what it read");
             for cursor in &slice.cursors {
                 next -= 1;

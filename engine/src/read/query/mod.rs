@@ -11,6 +11,8 @@ use bytes::Bytes;
 use durahub_proto::{own, wire};
 use prost::Message as _;
 
+use super::list::{listed_excerpt, listed_state};
+use super::open_steps::open_steps;
 use super::{
     ChildrenAnswer, CountByName, CountByNameAnswer, CountRuns, CountRunsAnswer, CountsAnswer,
     DetailsAnswer, EndState, EntityListFilter, EntityLock, EntitySlice, FindQueuedEvents,
@@ -52,7 +54,7 @@ struct Envelope {
     version: u32,
     #[prost(
         oneof = "AnyQuery",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
     )]
     query: Option<AnyQuery>,
 }
@@ -64,6 +66,9 @@ macro_rules! queries {
         enum AnyQuery {
             $(#[prost(message, tag = $tag)] $variant($name),)*
         }
+
+        #[cfg(test)]
+        const TAGS: &[&str] = &[$($tag),*];
 
         $(impl Query for $name {
             type Answer = $answer;
@@ -169,12 +174,7 @@ impl HeadAnswer {
 impl GetHead {
     fn answer(&self, view: &dyn View) -> HeadAnswer {
         let record = super::head(view, &self.at);
-        let steps = match &record {
-            Some(record) if self.steps => {
-                Some(super::open_steps::open_steps(view, &self.at, record))
-            }
-            _ => None,
-        };
+        let steps = record.as_ref().filter(|_| self.steps).map(|it| open_steps(view, &self.at, it));
         HeadAnswer { record: record.map(StoredInstance::from), steps }
     }
 }
@@ -245,16 +245,10 @@ pub struct ListInstances {
     /// Maximum number of orchestrations.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// Whether the newest orchestrations come first. A list that is ordered by id ignores this field.
+    /// Whether the newest orchestrations come first. Those with equal times are still ordered by id. A list that is ordered by id
+    /// ignores this field.
     #[prost(bool, tag = "4")]
     pub newest_first: bool,
-}
-
-impl ListInstances {
-    fn answer(&self, view: &dyn View) -> ListSlice {
-        let read = if self.newest_first { super::newest_first } else { super::list };
-        read(view, &self.list, self.after.as_ref(), self.limit as usize)
-    }
 }
 
 /// Requests the states of orchestrations that an earlier list query has returned.
@@ -292,14 +286,11 @@ impl GetListedStates {
             if bytes >= STATES_BYTES || metered.is_exhausted() {
                 break;
             }
-            let answer = match self.excerpts {
-                true => {
-                    super::list::listed_excerpt(&metered, &self.list, cursor).unwrap_or_default()
-                }
-                false => StateAnswer::within(
-                    super::listed_state(view, &self.list, cursor, self.payloads),
-                    0,
-                ),
+            let answer = if self.excerpts {
+                listed_excerpt(&metered, &self.list, cursor).unwrap_or_default()
+            } else {
+                let state = listed_state(view, &self.list, cursor, self.payloads);
+                StateAnswer { state, ..Default::default() }
             };
             bytes += prost::Message::encoded_len(&answer);
             states.push(answer);

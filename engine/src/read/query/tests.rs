@@ -90,6 +90,7 @@ fn local_and_remote_queries_have_the_same_result() {
     assert_eq!(seen.iter().map(|seen| seen.ended).collect::<Vec<_>>(), [true, false]);
     assert!(ask(rows, GetHubUsage { hub: 1 }).has_instances);
     assert!(!ask(rows, GetHubUsage { hub: 2 }).has_instances);
+    assert_eq!(ask(rows, CountRuns { hub: 1, ..Default::default() }).count, 0);
     assert_eq!(ask(rows, GetEntity { at: InstanceKey::new(1, "@a@1"), state: true }).entity, None);
     let list = EntityListFilter { hub: 1, ..Default::default() };
     assert_eq!(ask(rows, ListEntities { list, after: None, limit: 9 }), EntitySlice::default());
@@ -196,4 +197,14 @@ fn queries_of_newer_versions_are_not_answered() {
     assert_eq!(ask(list.clone()), [true, true]);
     assert_eq!(ask(ListFilter { order: 4, ..list.clone() }), [false, false]);
     assert_eq!(ask(ListFilter { statuses: vec![0, 99], ..list }), [false, false]);
+}
+
+/// The envelope repeats the tags, and skips a query whose tag it lacks.
+#[test]
+fn the_envelope_has_the_tag_of_each_query() {
+    for tag in TAGS {
+        let mut bytes = Vec::new();
+        prost::encoding::message::encode(tag.parse().unwrap(), &(), &mut bytes);
+        assert!(Envelope::decode(&bytes[..]).unwrap().query.is_some(), "{tag}");
+    }
 }

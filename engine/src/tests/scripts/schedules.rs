@@ -20,7 +20,8 @@ fn parse_time(text: &str) -> ScriptResult<i64> {
 impl ScriptPartition {
     pub(super) fn run_schedule_command(&mut self, args: &mut Arguments) -> ScriptResult<String> {
         let (verb, at) = (args.next()?, key("s"));
-        let overlap = args.value("overlap").and_then(|name| Overlap::named(&name)).map(i32::from);
+        let named = |name: &str| Overlap::ALL.into_iter().find(|it| it.name() == name);
+        let overlap = args.value("overlap").and_then(|name| named(&name)).map(i32::from);
         let command = match verb.as_str() {
             "create" | "update" => {
                 let spec = own::ScheduleSpec {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use durahub_engine::read;
 use durahub_engine::read::EXCERPT_LENGTH;
-use durahub_engine::state::{NamePattern, WorkLimit};
+use durahub_engine::state::{NamePattern, WorkLimit, WorkLimits};
 use durahub_proto::peer::{ErrorGroup, NameFigures, NamesOf, RunSample};
 use durahub_runtime::dispatch::reporting::names::figures::{self, first_minute};
 use durahub_runtime::dispatch::reporting::time_series::SAMPLES;
@@ -177,14 +177,14 @@ impl HubView {
         self.shared().troubled_names.get(self.id, read).await
     }
 
-    /// Needs no quorum.
+    /// Returns the limits in this node's copy of the metadata. Needs no quorum.
+    pub(crate) fn known_limits(&self) -> WorkLimits {
+        let mut all = self.api.0.metadata.read_stale(|rows| read::work_limits(&EngineView(rows)));
+        all.remove(&self.id).unwrap_or_default()
+    }
+
     pub(crate) fn paused_limits(&self) -> Vec<WorkLimit> {
-        let all = self
-            .api
-            .0
-            .metadata
-            .read_stale(|rows| read::work_limits(&EngineView(rows)).remove(&self.id));
-        all.unwrap_or_default().limits.into_iter().filter(|it| it.settings.is_paused()).collect()
+        self.known_limits().limits.into_iter().filter(|it| it.settings.is_paused()).collect()
     }
 
     async fn active_orchestrations(&self) -> Result<Vec<NameFigures>, Status> {

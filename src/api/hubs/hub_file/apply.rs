@@ -3,7 +3,7 @@
 use durahub_base::input::cron;
 use durahub_engine::command::SetLimit;
 use durahub_engine::state::{HubRecord, LIMITS_MAX};
-use durahub_proto::{ErrorReason, own, wire};
+use durahub_proto::{ErrorReason, own};
 use durahub_runtime::partition::run_blocking;
 use durahub_runtime::policy::handlers::{self, HANDLERS_MAX};
 use durahub_runtime::policy::idle_entities::{IdleRules, RULES_MAX};
@@ -41,12 +41,7 @@ impl Api {
         if !plan.report.has_changes() {
             return Ok(plan.report);
         }
-        if !plan.report.deletions.is_empty() && !file.allows_deletion {
-            return Err(Status::failed_precondition(format!(
-                "nothing has changed, because the file needs your consent: {}",
-                plan.report.deletions.join("; ")
-            )));
-        }
+        plan.report.check_consent("file", file.allows_deletion)?;
         if !plan.schedules.is_empty() && self.read_hub(name).await?.is_some_and(|it| it.is_frozen())
         {
             return Err(ErrorReason::HubFrozen.error(format!(
@@ -55,7 +50,7 @@ impl Api {
             )));
         }
         if plan.report.is_new {
-            self.create_task_hub(name, &wire::CreateTaskHubRequest::default()).await?;
+            self.create_task_hub(name, false).await?;
         }
         let executed = Box::pin(self.execute(name, &plan, new_schedules)).await;
         let warnings = executed.map_err(|status| {
@@ -219,11 +214,8 @@ impl Api {
         for (name, spec) in plan.schedules.iter().cloned() {
             if spec.is_some() {
                 let is_paused = new_schedules == NewSchedules::Paused;
-                self.put_schedule(
-                    hub.id,
-                    own::PutScheduleRequest { name, spec, is_paused, ..Default::default() },
-                )
-                .await?;
+                let request = own::PutScheduleRequest { name, spec, revision: None, is_paused };
+                self.put_schedule(hub.id, request).await?;
             } else if let Some(old) = unless_missing(self.get_schedule(hub.id, &name).await)? {
                 unless_missing(self.delete_schedule(hub.id, &name).await)?;
                 warnings.extend(old.is_paused.then(|| {

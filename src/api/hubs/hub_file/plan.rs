@@ -7,6 +7,7 @@ use durahub_proto::own;
 use durahub_runtime::policy::handlers;
 use durahub_runtime::policy::hub_settings::DEFAULT;
 use serde::{Deserialize, Serialize};
+use tonic::Status;
 use utoipa::ToSchema;
 
 use super::entries::{Entries, Entry, EntryName};
@@ -32,6 +33,17 @@ pub struct Report {
 impl Report {
     pub fn has_changes(&self) -> bool {
         self.is_new || !self.changes.is_empty()
+    }
+
+    /// Fails if the changes can delete data, and the user has not allowed that. `source` is `file` or `rule`.
+    pub(super) fn check_consent(&self, source: &str, allows_deletion: bool) -> Result<(), Status> {
+        if self.deletions.is_empty() || allows_deletion {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "nothing has changed, because the {source} needs your consent: {}",
+            self.deletions.join("; ")
+        )))
     }
 }
 

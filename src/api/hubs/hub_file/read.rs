@@ -276,7 +276,6 @@ impl Reader<'_> {
             return Err("start: is missing; set it to the name of an orchestration".to_owned());
         }
         self.api.check_schedule(&at.name, &spec)?;
-        self.api.check_run_ids(&at.name).map_err(|status| status.message().to_owned())?;
         for warning in cron::warnings(&spec) {
             self.warnings.add(table, &at.to_string(), &warning);
         }

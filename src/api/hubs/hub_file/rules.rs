@@ -129,20 +129,10 @@ impl Api {
         if !plan.report.has_changes() {
             return Ok(plan.report);
         }
-        if !plan.report.deletions.is_empty() && !request.allows_deletion {
-            return Err(Status::failed_precondition(format!(
-                "nothing has changed, because the rule needs your consent: {}",
-                plan.report.deletions.join("; ")
-            )));
-        }
+        plan.report.check_consent("rule", request.allows_deletion)?;
         let mut warnings = Box::pin(self.execute(hub_name, &plan, NewSchedules::Active)).await?;
-        let target = &request.target;
-        let unknown = Box::pin(self.warn_of_unknown_name(
-            hub_name,
-            target.work_kind(),
-            &entry_name(target)?.name,
-        ))
-        .await;
+        let (kind, name) = (request.target.work_kind(), entry_name(&request.target)?.name);
+        let unknown = Box::pin(self.warn_of_unknown_name(hub_name, kind, &name)).await;
         if let Some(unknown) = unknown.filter(|text| !warnings.iter().any(|it| it.contains(text))) {
             warnings.push(unknown);
         }

@@ -1,5 +1,6 @@
 //! Trace contexts of SDKs in the W3C format, and the decision which traces are recorded.
 
+use data_encoding::HEXLOWER;
 use durahub_proto::wire;
 use ring::digest;
 
@@ -60,13 +61,9 @@ impl SpanParent {
 
 /// Reads a number of exactly `N` bytes from lower-case hexadecimal digits.
 fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let is_valid =
-        text.len() == 2 * N && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
-    if !is_valid {
-        return None;
-    }
-    let number = u128::from_str_radix(text, 16).ok()?;
-    number.to_be_bytes().last_chunk().copied()
+    let mut bytes = [0; N];
+    let is_valid = text.len() == 2 * N && HEXLOWER.decode_mut(text.as_bytes(), &mut bytes).is_ok();
+    is_valid.then_some(bytes)
 }
 
 /// Decides which of the traces that begin at this server are recorded.

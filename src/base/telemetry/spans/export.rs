@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow};
 use futures::stream;
 use metrics::{Counter, counter};
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
@@ -26,7 +27,7 @@ use tonic_types::StatusExt as _;
 
 use super::{SpanSettings, otlp};
 use crate::telemetry::metrics as names;
-use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP2, TlsError};
+use crate::tls::{ClientFiles, ClientTls, Dialer, HTTP2};
 
 /// Maximum number of spans in one call.
 const BATCH: usize = 512;
@@ -43,20 +44,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// Time limit for sending the remaining spans when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Invalid settings for the export of spans.
-#[derive(Debug, thiserror::Error)]
-pub enum ExportError {
-    /// The URL of the collector is invalid.
-    #[error("the URL {0:?} of the collector is invalid")]
-    Url(String),
-    /// The CA certificates of the collector are invalid.
-    #[error("could not read the CA certificates of the collector")]
-    Tls(#[from] TlsError),
-    /// The file with headers is invalid. The error message never contains the value of a header.
-    #[error("{0}")]
-    Headers(String),
-}
 
 /// Headers of the calls to the collector.
 pub type Headers = Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>;
@@ -97,15 +84,17 @@ impl ExporterHandle {
     pub(crate) fn start(
         settings: SpanSettings,
         finished: mpsc::Receiver<Span>,
-    ) -> Result<ExporterHandle, ExportError> {
+    ) -> anyhow::Result<ExporterHandle> {
         let files = ClientFiles { ca: settings.ca_file.clone(), identity: None };
-        let dialer = Dialer(ClientTls::load(&files, HTTP2)?);
+        let tls = ClientTls::load(&files, HTTP2)
+            .context("could not read the CA certificates of the collector")?;
         let endpoint = Endpoint::from_shared(settings.endpoint.clone())
-            .map_err(|_| ExportError::Url(settings.endpoint.clone()))?;
+            .map_err(|_| anyhow!("the URL {:?} of the collector is invalid", settings.endpoint))?;
         if let Some(path) = &settings.headers_file {
-            read_headers(path).map_err(ExportError::Headers)?;
+            read_headers(path).map_err(anyhow::Error::msg)?;
         }
-        let channel = endpoint.connect_timeout(CALL_TIMEOUT).connect_with_connector_lazy(dialer);
+        let channel =
+            endpoint.connect_timeout(CALL_TIMEOUT).connect_with_connector_lazy(Dialer(tls));
         let dropped = |reason: &'static str| counter!(names::SPANS_DROPPED, "reason" => reason);
         let exporter = Exporter {
             client: TraceServiceClient::new(channel),

@@ -43,7 +43,6 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 pub use context::SpanParent;
-pub(crate) use export::ExportError;
 pub use export::{ExporterHandle, Headers, read_headers};
 pub use item::{CallInfo, ItemInfo, ItemOutcome, OpenCallSpan, OpenItemSpan};
 
@@ -101,12 +100,12 @@ impl SpanRecorder {
     /// Starts to record spans and to send them. [`ExporterHandle::stop`] ends this.
     ///
     /// # Errors
-    /// [`ExportError`] when a setting or a file is invalid. An unreachable collector is no error, because the task
+    /// When a setting or a file is invalid. An unreachable collector is no error, because the task
     /// tries again.
     pub fn start(
         settings: SpanSettings,
         clock: Clock,
-    ) -> Result<(SpanRecorder, ExporterHandle), ExportError> {
+    ) -> anyhow::Result<(SpanRecorder, ExporterHandle)> {
         let (queue, finished) = mpsc::channel(MAX_QUEUED_SPANS);
         let sampling = Sampling::new(settings.sampling_ratio);
         let exporter = ExporterHandle::start(settings, finished)?;

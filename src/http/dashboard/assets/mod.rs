@@ -1,4 +1,4 @@
-//! The style, the script and the icon. They are part of the program, so the dashboard needs no internet access.
+//! The style, the script and the icon. They are part of the binary, so the dashboard needs no internet access.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::LazyLock;

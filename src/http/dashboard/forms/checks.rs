@@ -3,7 +3,6 @@
 //! For example, somebody types `1m` as the retention and presses Enter. Nothing changes yet. The form comes back, says that this
 //! purges 1,650 instances, and has a button that confirms exactly this change.
 
-use durahub_api::Call;
 use durahub_api::actions::ActionRequest;
 use durahub_api::changes::{
     ChangeLimit, ChangeSchedule, ChangeSettings, InstanceAction, Operation as _, StartInstance,
@@ -87,18 +86,17 @@ pub(super) async fn confirmation(
     page: &Page,
     change: &Change,
 ) -> Result<Option<Confirmation>, Status> {
-    let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     match change {
         // The change itself reports that it is forbidden.
         _ if !page.may(change.call().0) => Ok(None),
-        Change::Start(start) => of_start(&hub().await?, start).await,
+        Change::Start(start) => of_start(&page.hub().await?, start).await,
         Change::Instance(InstanceAction { id, request: ActionRequest::Restart(_) }) => {
-            let instance = hub().await?.find_instance(id).await?;
+            let instance = page.hub().await?.find_instance(id).await?;
             Ok(instance.and_then(|it| it.tags.get(HANDLER_TAG).map(|ended| of_handler(ended))))
         }
-        Change::Settings(settings) => of_settings(&hub().await?, settings).await,
+        Change::Settings(settings) => of_settings(&page.hub().await?, settings).await,
         Change::Limit(ChangeLimit { target, change: LimitChange::Pause | LimitChange::Set(_) }) => {
-            of_new_limit(&hub().await?, target).await
+            of_new_limit(&page.hub().await?, target).await
         }
         _ => Ok(None),
     }

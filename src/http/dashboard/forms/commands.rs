@@ -216,7 +216,7 @@ fn durahub(hub: &str, change: &Change) -> Option<CommandLine> {
     Some(line)
 }
 
-fn job_verb(state: JobState) -> &'static str {
+pub(super) fn job_verb(state: JobState) -> &'static str {
     match state {
         JobState::Paused => "pause",
         JobState::Running => "resume",
@@ -302,15 +302,11 @@ fn rest_request(api: &Link, hub: &str, change: &Change) -> (&'static str, Link, 
         Change::DeleteEntity(DeleteEntity { id, waiting }) => {
             ("DELETE", item("entities", id).with("waiting", waiting), Value::Null)
         }
-        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Pause }) => {
-            post(item("schedules", id).join("pause"))
-        }
-        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Resume }) => {
-            post(item("schedules", id).join("resume"))
-        }
-        Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Delete }) => {
-            ("DELETE", item("schedules", id), Value::Null)
-        }
+        Change::Schedule(ChangeSdkSchedule { id, change }) => match change {
+            ScheduleChange::Pause => post(item("schedules", id).join("pause")),
+            ScheduleChange::Resume => post(item("schedules", id).join("resume")),
+            ScheduleChange::Delete => ("DELETE", item("schedules", id), Value::Null),
+        },
         Change::ServerSchedule(ChangeSchedule { name, change }) => {
             let link = hub.join("server-schedules").join(name);
             match change {

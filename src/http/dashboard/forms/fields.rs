@@ -1,20 +1,18 @@
 //! The fields of each form, and the sentence that states its effect.
 
-use durahub_api::Call;
 use durahub_api::changes::{
     CallEntity, ChangeJob, ChangeLimit, ChangeSchedule, ChangeSdkSchedule, ControlStep,
     DeleteEntity, InstanceAction, SignalEntity,
 };
 use durahub_api::hub_settings::{DEFAULT, FROZEN, HUB_SETTINGS};
-use durahub_api::model::{
-    Action, ClusterChange, HubView, ItemKind, JobState, LimitChange, ScheduleChange,
-};
+use durahub_api::model::{Action, ClusterChange, HubView, ItemKind, LimitChange, ScheduleChange};
 use durahub_base::input::payload;
 use durahub_base::input::time::TimeReader;
 use maud::{Markup, html};
 use tonic::Status;
 
 use super::change::Change;
+use super::commands::job_verb;
 use super::{Form, action, edits, handler, job, limit, repair, schedule, step};
 use crate::dashboard::page::Page;
 use crate::dashboard::parts::text::{bytes, capitalize, count, instances, name};
@@ -30,7 +28,6 @@ pub(super) async fn form(
     change: &Change,
     values: &mut Parameters,
 ) -> Result<Form, Status> {
-    let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     let new = |verb: &str, object: &str, body| Form {
         title: format!("{verb} {}", name(object)),
         body,
@@ -40,26 +37,26 @@ pub(super) async fn form(
     let effect = |text: &str| html! { p { (text) } };
     Ok(match change {
         Change::Start(_) => {
-            new("Start", "an orchestration", start(&hub().await?, values, &page.times).await?)
+            new("Start", "an orchestration", start(&page.hub().await?, values, &page.times).await?)
         }
         Change::Instance(InstanceAction { id, request }) => match request.action() {
             action @ (Action::Repair | Action::Rewind | Action::Reset | Action::Restart) => {
-                repair::form(page, &hub().await?, id, action, values).await?
+                repair::form(page, &page.hub().await?, id, action, values).await?
             }
-            action => action::form(&hub().await?, id, action, values).await?,
+            action => action::form(&page.hub().await?, id, action, values).await?,
         },
         Change::Step(ControlStep { id, .. }) => {
-            step::form(page, &hub().await?, id, values.number("step")?, values).await?
+            step::form(page, &page.hub().await?, id, values.number("step")?, values).await?
         }
         Change::Call(CallEntity { id, .. }) => new("Call", id, call(values)),
-        Change::CreateJob(request) => job::form(page, &hub().await?, request, values).await?,
+        Change::CreateJob(request) => job::form(page, &page.hub().await?, request, values).await?,
         Change::Signal(SignalEntity { id, .. }) => new(
             "Signal",
             if id.is_empty() { "an entity" } else { id },
             signal(id, values, &page.times),
         ),
         Change::DeleteEntity(DeleteEntity { id, .. }) => {
-            new("Delete", id, delete_entity(&hub().await?, id, values).await?)
+            new("Delete", id, delete_entity(&page.hub().await?, id, values).await?)
         }
         Change::Schedule(ChangeSdkSchedule { id, change }) => match change {
             ScheduleChange::Pause => {
@@ -74,23 +71,15 @@ pub(super) async fn form(
         },
         Change::ServerSchedule(ChangeSchedule { name, change }) => {
             let (verb, body) =
-                schedule::form(&hub().await?, name, change, values, &page.times).await?;
+                schedule::form(&page.hub().await?, name, change, values, &page.times).await?;
             new(verb, if name.is_empty() { "a schedule" } else { name }, body)
         }
         Change::JobState(ChangeJob { number, state }) => {
-            let verb = match state {
-                JobState::Paused => "Pause",
-                JobState::Running => "Resume",
-                JobState::Stopped | JobState::Finished => "Stop",
-            };
-            new(
-                verb,
-                &format!("job {number}"),
-                effect("The changes that the job has already made remain."),
-            )
+            let body = effect("The changes that the job has already made remain.");
+            new(&capitalize(job_verb(*state)), &format!("job {number}"), body)
         }
         Change::Limit(ChangeLimit { target, change }) => {
-            let (verb, body) = limit::form(&hub().await?, target, change, values).await?;
+            let (verb, body) = limit::form(&page.hub().await?, target, change, values).await?;
             let object = match (target.name(), change) {
                 ("", LimitChange::Pause) => "a name".to_owned(),
                 ("", _) => "a limit".to_owned(),
@@ -102,7 +91,7 @@ pub(super) async fn form(
         Change::Waive(it) => {
             let text = "Says that a person has settled what this handler has left undone. Its instance can then be restarted \
                         or reset, and no repair runs the handler again. You cannot undo this.";
-            let hub = hub().await?;
+            let hub = page.hub().await?;
             // The waiver itself says why it is refused.
             let warning = Vec::from_iter(hub.api.waiver_warning(&hub, &it.id).await.ok().flatten());
             let body = html! { (effect(text)) (warnings(&warning)) };
@@ -113,7 +102,7 @@ pub(super) async fn form(
             new("Resend", &it.name, effect(text))
         }
         Change::Handlers(it) => {
-            let body = handler::form(&hub().await?, &it.orchestration, values).await?;
+            let body = handler::form(&page.hub().await?, &it.orchestration, values).await?;
             match it.orchestration.as_str() {
                 "" => new("Set", "handlers", body),
                 name => new("Set", &format!("the handlers of {name}"), body),
@@ -121,7 +110,7 @@ pub(super) async fn form(
         }
         Change::CreateHub(_) => new("Create", "a task hub", required(values, "name", "Name", &[])),
         Change::DeleteHub(_) => {
-            let all = instances(hub().await?.counts().await?.total.total());
+            let all = instances(page.hub().await?.counts().await?.total.total());
             new(
                 "Delete",
                 &format!("task hub {}", page.links.hub),
@@ -131,7 +120,7 @@ pub(super) async fn form(
                 },
             )
         }
-        Change::Settings(_) => new("Change", "the settings", settings(&hub().await?, values)?),
+        Change::Settings(_) => new("Change", "the settings", settings(&page.hub().await?, values)?),
         Change::Cluster(ClusterChange::Drain { node, undo: true }) => {
             new("Undrain", &format!("node {node}"), effect("The node may lead partitions again."))
         }

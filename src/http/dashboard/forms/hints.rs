@@ -1,6 +1,5 @@
 //! Shows what the current input of a form means, before the user submits it.
 
-use durahub_api::Call;
 use durahub_api::changes::{
     ChangeLimit, ChangeSchedule, ChangeSettings, Operation as _, SignalEntity, SignalRequest,
     StartInstance, StartRequest,
@@ -26,7 +25,7 @@ pub(super) async fn show(page: &Page, change: &Result<Change, Status>) -> Markup
 }
 
 async fn meaning(page: &Page, change: &Change, warnings: &mut Vec<String>) -> Option<Markup> {
-    let hub = async || page.caller.open(Call::ViewTaskHub, page.path.get("hub")).await.ok();
+    let hub = async || page.hub().await.ok();
     match change {
         Change::Start(StartInstance {
             request: StartRequest { scheduled_start_at: Some(time), .. },

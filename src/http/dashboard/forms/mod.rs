@@ -192,13 +192,13 @@ async fn submit(page: &Page, hub: &str, name: &str, values: &Parameters) -> Resu
         let report = page.caller.apply(RepairInstance { id, options }, hub).await?.output;
         return Ok(if report.is_waiting { Next::Again } else { Next::Origin });
     }
-    Ok(apply(page, hub, change).await?.map_or(Next::Origin, Next::Page))
+    apply(page, hub, change).await
 }
 
-/// Makes a change, and fails if it has changed nothing. Returns the next page, unless the user returns to the form's origin.
-async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, Status> {
+/// Makes a change, and fails if it has changed nothing.
+async fn apply(page: &Page, hub: &str, change: Change) -> Result<Next, Status> {
     let (caller, links) = (&page.caller, &page.links);
-    Ok(Some(match change {
+    Ok(Next::Page(match change {
         Change::Start(start) => {
             let started = caller.apply(start, hub).await?.output;
             if started.is_repeated {
@@ -214,16 +214,16 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
             match done.no_effect {
                 Some(reason) => return Err(Status::failed_precondition(reason)),
                 None if is_purge => links.section(Section::Orchestrations),
-                None => links.instance(&done.output.instance_id),
+                None => links.instance(&done.output),
             }
         }
         Change::Call(call) => {
             let entity = links.instance(&call.id);
-            entity.with("call", caller.apply(call, hub).await?.output.call_id)
+            entity.with("call", caller.apply(call, hub).await?.output)
         }
         Change::Resend(resend) => match caller.apply(resend, hub).await?.no_effect {
             Some(reason) => return Err(Status::failed_precondition(reason)),
-            None => return Ok(None),
+            None => return Ok(Next::Origin),
         },
         Change::CreateJob(job) => {
             links.section(Section::Jobs).join(caller.apply(job, hub).await?.output.number)
@@ -243,7 +243,7 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
                     return Err(Status::invalid_argument(text));
                 }
                 ServerScheduleChange::Delete => links.section(Section::Schedules),
-                _ => return Ok(None),
+                _ => return Ok(Next::Origin),
             }
         }
         Change::Limit(ChangeLimit { target, change }) => {
@@ -255,7 +255,7 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
             caller.apply(ChangeLimit { target, change }, hub).await?;
             match uncounted.filter(|it| it.count > 0) {
                 Some(work) => links.section(Section::Limits).with("uncounted", work.count),
-                None => return Ok(None),
+                None => return Ok(Next::Origin),
             }
         }
         change => {
@@ -264,7 +264,7 @@ async fn apply(page: &Page, hub: &str, change: Change) -> Result<Option<Link>, S
                 Change::DeleteEntity(_) => links.section(Section::Entities),
                 Change::CreateHub(_) => links.of_hub(hub).overview(),
                 Change::DeleteHub(_) => links.root("/hubs"),
-                _ => return Ok(None),
+                _ => return Ok(Next::Origin),
             }
         }
     }))
@@ -276,10 +276,9 @@ async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Resul
     if !page.may(requested.call().0) {
         return Ok(requested);
     }
-    let hub = || page.caller.open(Call::ViewTaskHub, page.path.get("hub"));
     match &mut requested {
         Change::Limit(ChangeLimit { target, change: change @ LimitChange::Set(_) }) => {
-            if let Some(stored) = hub().await?.limit(target).await? {
+            if let Some(stored) = page.hub().await?.limit(target).await? {
                 *change = limit::edited(&stored, values)?;
             }
         }
@@ -289,7 +288,7 @@ async fn requested_change(page: &Page, name: &str, values: &Parameters) -> Resul
         }) => {
             schedule::keep_exact_texts(
                 settings,
-                hub().await?.server_schedule(name).await?.settings,
+                page.hub().await?.server_schedule(name).await?.settings,
             );
         }
         _ => {}
@@ -302,6 +301,9 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
     let text = |name| values.get(name).to_owned();
     let optional = |name| values.optional(name).map(str::to_owned);
     let (id, payload) = (text("id"), optional("payload"));
+    let of_schedule = |change| Change::Schedule(ChangeSdkSchedule { id: text("id"), change });
+    let of_job =
+        |state| values.number("job").map(|number| Change::JobState(ChangeJob { number, state }));
     if let Some(verb) = name.strip_prefix("schedule-") {
         return Ok(Change::ServerSchedule(ChangeSchedule {
             name: text("schedule"),
@@ -351,29 +353,17 @@ fn change_of(name: &str, values: &Parameters, times: &TimeReader) -> Result<Chan
         "delete-entity" | "purge-entity" => {
             Change::DeleteEntity(DeleteEntity { id, waiting: values.get("waiting") == "end" })
         }
-        "pause-schedule" => {
-            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Pause })
-        }
-        "resume-schedule" => {
-            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Resume })
-        }
-        "delete-schedule" => {
-            Change::Schedule(ChangeSdkSchedule { id, change: ScheduleChange::Delete })
-        }
+        "pause-schedule" => of_schedule(ScheduleChange::Pause),
+        "resume-schedule" => of_schedule(ScheduleChange::Resume),
+        "delete-schedule" => of_schedule(ScheduleChange::Delete),
         "create-job" => Change::CreateJob(JobRequest {
             as_of: Time::parse(values.get("as-of")),
             rate: values.has("rate").then(|| values.number("rate")).transpose()?,
             ..JobRequest::new(action::request(values.get("do"), values)?, job_filter(values))
         }),
-        "pause-job" => {
-            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Paused })
-        }
-        "resume-job" => {
-            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Running })
-        }
-        "stop-job" => {
-            Change::JobState(ChangeJob { number: values.number("job")?, state: JobState::Stopped })
-        }
+        "pause-job" => of_job(JobState::Paused)?,
+        "resume-job" => of_job(JobState::Running)?,
+        "stop-job" => of_job(JobState::Stopped)?,
         "waive" => Change::Waive(WaiveHandler { id }),
         "resend" => Change::Resend(ResendActivities { name: text("name") }),
         "handler" => handler::change_of(values),

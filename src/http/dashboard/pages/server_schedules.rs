@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use durahub_api::Call;
-use durahub_api::model::{HubView, ScheduleGap, ScheduleSettings, ServerSchedule};
+use durahub_api::model::{HubView, ScheduleGap, ServerSchedule};
 use durahub_base::clock::exact_duration;
 use maud::{Markup, html};
 
@@ -23,7 +23,7 @@ pub(super) fn list(page: &Page, schedules: &[ServerSchedule]) -> Markup {
                     td { (state(schedule)) }
                     td { a.id href=(page.links.schedule(&schedule.name)) { (schedule.name) } }
                     td { (name(&schedule.settings.orchestration)) }
-                    td { (times(&schedule.settings)) }
+                    td { (schedule.settings.times()) }
                     td {
                         @if let Some(run) = schedule.runs.first() { (status_badge(run.status)) " " (relative_time(run.started_at)) }
                         @else { "–" }
@@ -122,7 +122,7 @@ fn facts(schedule: &ServerSchedule) -> Markup {
     html! {
         dl.facts {
             dt { "State" } dd { (state(schedule)) }
-            dt { "Times" } dd { (times(settings)) }
+            dt { "Times" } dd { (settings.times()) }
             @if let Some(time) = settings.first_at { dt { "First" } dd { (exact_time(time)) } }
             @if let Some(time) = settings.last_at { dt { "Last" } dd { (exact_time(time)) } }
             @if let Some(seconds @ 1..) = settings.jitter_seconds { dt { "Jitter" } dd { (exact_duration(seconds)) } }
@@ -149,12 +149,4 @@ fn state(schedule: &ServerSchedule) -> Markup {
         Some(gap) => badge("warning", &format!("{word}, {}", gap.summary)),
         None => badge(symbol, word),
     }
-}
-
-fn times(settings: &ScheduleSettings) -> String {
-    let zone = settings.zone.as_deref().unwrap_or_default();
-    let crons = settings.cron.iter().map(|cron| format!("{cron} ({zone})"));
-    let intervals =
-        settings.every_seconds.iter().map(|seconds| format!("every {}", exact_duration(*seconds)));
-    crons.chain(intervals).collect::<Vec<_>>().join("; ")
 }

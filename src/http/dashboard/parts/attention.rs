@@ -234,6 +234,17 @@ fn harm(items: &HarmfulItems) -> String {
     text
 }
 
+/// Begins a sentence, such as `3 charge activities have`.
+fn work_has(amount: impl std::fmt::Display, kind: ItemKind, work: &str) -> String {
+    let [one, many] = match kind {
+        ItemKind::Orchestrator => ["orchestration has", "orchestrations have"],
+        ItemKind::Activity => ["activity has", "activities have"],
+        ItemKind::Entity => ["entity has", "entities have"],
+    }
+    .map(|words| format!("{} {words}", name(work)));
+    count(amount, &one, &many)
+}
+
 fn describe(page: &Page, problem: &HubProblem) -> Line {
     let links = &page.links;
     let mut link = Some(("Workers".to_owned(), links.section(Section::Workers)));
@@ -248,12 +259,10 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             let filter = format!("step:{} retrying:yes", quote(&it.name));
             link = Some(("Retrying instances".to_owned(), links.list(&filter)));
             forms.extend(resend_link(page, &it.name).map(|form| ("Resend…", form)));
-            let [one, many] = ["activity has", "activities have"]
-                .map(|words| format!("{} {words}", name(&it.name)));
             format!(
                 "{}{} kept failing for up to {}. The server still retries.",
                 if it.has_more { "At least " } else { "" },
-                count(it.count, &one, &many),
+                work_has(it.count, ItemKind::Activity, &it.name),
                 rough_duration(it.since.age())
             )
         }
@@ -301,14 +310,8 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
             )
         }
         HubProblem::Unclaimed(work) => {
-            let [one, many] = match work.kind {
-                ItemKind::Orchestrator => ["orchestration has", "orchestrations have"],
-                ItemKind::Activity => ["activity has", "activities have"],
-                ItemKind::Entity => ["entity has", "entities have"],
-            }
-            .map(|words| format!("{} {words}", name(&work.name)));
-            let (waiting, time) =
-                (count(work.waiting, &one, &many), rough_duration(work.since.age()));
+            let waiting = work_has(work.waiting, work.kind, &work.name);
+            let time = rough_duration(work.since.age());
             format!("{waiting} waited for up to {time}. No connected worker handles this name.")
         }
         HubProblem::Refused(refused) => format!(
@@ -324,15 +327,13 @@ fn describe(page: &Page, problem: &HubProblem) -> Line {
         ),
         HubProblem::Overdue(it) => {
             link = Some(("Oldest instance".to_owned(), links.instance(&it.instance)));
-            let [one, many] = ["activity has", "activities have"]
-                .map(|words| format!("{} {words}", name(&it.name)));
             let usual = match it.longest {
                 0 => "No recent attempt has completed".to_owned(),
                 longest => format!("The longest recent attempt took {}", rough_duration(longest)),
             };
             format!(
                 "{} run for up to {}. {usual}.",
-                count(it.count, &one, &many),
+                work_has(it.count, ItemKind::Activity, &it.name),
                 rough_duration(Time(it.since).age())
             )
         }

@@ -166,12 +166,8 @@ pub(crate) fn starting(port: &HttpState) -> Response {
         dl.facts { @for check in port.health.report().checks { dt { (check.name) } dd { (check) } } }
         p.muted { "The dashboard appears when the node is ready." }
     };
-    let mut response = without_navigation(
-        &Links::new(port.settings.base_path()),
-        StatusCode::SERVICE_UNAVAILABLE,
-        "Starting",
-        &body,
-    );
+    let mut response =
+        without_navigation(&port.links(), StatusCode::SERVICE_UNAVAILABLE, "Starting", &body);
     response.headers_mut().insert(header::REFRESH, HeaderValue::from(2));
     response
 }

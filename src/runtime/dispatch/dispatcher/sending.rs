@@ -63,7 +63,7 @@ impl Dispatcher {
             }
             let limited =
                 limits.and_then(|it| LimitedWork::read(&EngineView(rows), hub, &to.key, &it));
-            Ok((read_work_item(rows, hub, &to.key, options), limited))
+            Ok((read_work_item(rows, hub, options), limited))
         });
         let Some(found) = found else {
             self.end_delivery(hub, &to, self.postpone_unreadable(hub, &to.key));
@@ -116,17 +116,13 @@ impl Dispatcher {
     ) -> ItemOptions<'a> {
         let limits = self.policy.get().limits;
         ItemOptions {
+            to,
             now: self.clock.now(),
             limit: limits.send_limit(to.format.receive_bytes, self.item_bytes),
             history_limit: limits.engine.history_events,
-            has_orchestration_tags: to.format.has_orchestration_tags,
-            operations: to.operations,
-            since: to.since.0,
             histories: &self.histories,
             progress,
-            session: to.session.as_deref(),
             stream_history_above: to.format.streams_history.then_some(self.stream_history_above),
-            prefers_whole_turns: to.format.prefers_whole_turns,
             turn: match (expected, &to.turn) {
                 (Some(expected), _) => TurnEvents::Expected(expected),
                 (None, Some(again)) => TurnEvents::Again(again),

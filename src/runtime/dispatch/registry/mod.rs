@@ -265,9 +265,7 @@ impl StreamRegistry {
     pub(crate) fn cancel(&mut self, id: StreamId, hub: &mut HubQueue) -> Option<String> {
         let registered = self.all.get(&id)?;
         if let StreamTarget::Remote { sender, stream } = &registered.target {
-            let item = Some(leader_item::Item::Unread(UnreadStream {}));
-            // The send fails only if the channel is closed, which ends the stream for this node too.
-            let _ = sender.send(LeaderItem { stream: *stream, item }.encode_to_vec().into());
+            send_to_gateway(sender, *stream, leader_item::Item::Unread(UnreadStream {}));
         }
         registered.worker.iter().for_each(|worker| worker.cancelled.notify_one());
         // The end does not get through if unread items fill the stream. Without credit, it gets no further items.
@@ -304,7 +302,7 @@ impl StreamRegistry {
         let streams = streams.filter(|(_, worker)| worker.hub == hub).take(limit);
         let describe = |((boot_id, stream), worker): (GlobalStreamId, &LocalWorker)| LocalStream {
             description: ConnectedWorker {
-                run: boot_id,
+                boot_id,
                 stream,
                 name: worker.info.name.clone(),
                 address: worker.info.address.clone(),
@@ -423,10 +421,7 @@ impl StreamRegistry {
                     CreditChange::Returned(count) => leader_item::Item::Back(room(kind, count)),
                     CreditChange::Claimed(count) => leader_item::Item::Took(room(kind, count)),
                 };
-                let item = LeaderItem { stream: *stream, item: Some(item) };
-                // The send fails only if the channel is closed. The session of the gateway then removes the worker
-                // stream.
-                let _ = sender.send(Bytes::from(item.encode_to_vec()));
+                send_to_gateway(sender, *stream, item);
             }
             None => {}
         }
@@ -437,9 +432,7 @@ impl StreamRegistry {
         let Some(StreamTarget::Remote { sender, stream }) = self.target(id) else {
             return self.update_trials(id, SELF, Some(report), hub);
         };
-        let item = LeaderItem { stream, item: Some(leader_item::Item::Trials(report)) };
-        // The send fails only if the channel is closed, which ends the stream for this node.
-        let _ = sender.send(item.encode_to_vec().into());
+        send_to_gateway(&sender, stream, leader_item::Item::Trials(report));
     }
 
     /// Grants trials for a worker of this node, after a report of the leaders on `node`. `None` means that this node is lost.
@@ -490,7 +483,7 @@ impl LocalWorker {
     fn announcement(&self, boot_id: u64, leader: LeaderNode) -> gateway_item::Item {
         let StreamTraits { sdk, worker_id, origin, empty_filters_accept_all } = self.traits.clone();
         gateway_item::Item::Open(OpenStream {
-            run: boot_id,
+            boot_id,
             hub: self.hub,
             request: self.request.clone(),
             room: self.credit_of(leader).map(number).to_vec(),
@@ -511,6 +504,11 @@ impl LeaderLink {
         // The send fails only if the channel is closed. The task that reads from the channel then opens a new one.
         let _ = self.sender.send(Bytes::from(item.encode_to_vec()));
     }
+}
+
+fn send_to_gateway(sender: &UnboundedSender<Bytes>, stream: StreamId, item: leader_item::Item) {
+    // The send fails only if the channel is closed. The session of the gateway then removes the worker stream.
+    let _ = sender.send(LeaderItem { stream, item: Some(item) }.encode_to_vec().into());
 }
 
 fn room(kind: WorkKind, count: usize) -> Room {

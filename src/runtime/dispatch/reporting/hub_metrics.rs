@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use durahub_base::collections::HashMap;
 use durahub_base::telemetry::metrics as names;
@@ -20,6 +19,7 @@ use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 use parking_lot::{Mutex, RwLock};
 
 use crate::dispatch::queue::WorkKind;
+use crate::dispatch::queue::time::duration;
 use crate::dispatch::reporting::names::{NameTables, OTHER_NAMES};
 use crate::dispatch::reporting::schedule_gaps::ScheduleGaps;
 use crate::dispatch::reporting::time_series::TimeSeries;
@@ -316,18 +316,14 @@ impl HubMetrics {
         meter.map_or_else(Vec::new, |meter| meter.recent.lock().samples(period, from))
     }
 
-    /// Name of a task hub. `None` if this node does not know the name.
-    fn name(&self, hub: HubId) -> Option<Arc<str>> {
-        if let Some(meter) = self.series.read().by_hub.get(&hub) {
-            return Some(meter.name.clone());
-        }
-        self.name_of.get().and_then(|name_of| name_of(hub)).map(Arc::from)
-    }
-
     /// Name of a task hub for log messages, or `#` and the number of the task hub if this node does not know the name.
     /// Do not call this function for every work item, because it may read rows.
     pub(crate) fn hub_name(&self, hub: HubId) -> Arc<str> {
-        self.name(hub).unwrap_or_else(|| format!("#{hub}").into())
+        if let Some(meter) = self.series.read().by_hub.get(&hub) {
+            return meter.name.clone();
+        }
+        let name = self.name_of.get().and_then(|name_of| name_of(hub));
+        name.unwrap_or_else(|| format!("#{hub}")).into()
     }
 
     /// Removes the metric handles of a deleted task hub. Then another task hub can have its own time series.
@@ -362,7 +358,7 @@ impl HubMetrics {
 /// Converts a duration from nanoseconds to seconds. Returns 0 for a negative duration, which can occur if the clock was
 /// set back.
 pub(crate) fn seconds(nanos: i64) -> f64 {
-    Duration::from_nanos(nanos.max(0).unsigned_abs()).as_secs_f64()
+    duration(nanos).as_secs_f64()
 }
 
 #[cfg(test)]
@@ -391,13 +387,13 @@ mod tests {
         // All later task hubs use the shared series without a lookup.
         assert_eq!(lookups.load(Ordering::Relaxed), NAMED_HUBS + 1);
         assert!(Arc::ptr_eq(&meters.for_hub(hubs), &meters.for_hub(hubs + 1)));
-        assert_eq!(meters.name(3).as_deref(), Some("hub3"));
+        assert_eq!(&*meters.hub_name(3), "hub3");
         assert_eq!(
             lookups.load(Ordering::Relaxed),
             NAMED_HUBS + 1,
             "the first lookup of hub3 was enough"
         );
-        assert_eq!(meters.name(hubs + 1), Some(format!("hub{}", hubs + 1).into()));
+        assert_eq!(meters.hub_name(hubs + 1), format!("hub{}", hubs + 1).into());
 
         meters.forget(7);
         assert!(

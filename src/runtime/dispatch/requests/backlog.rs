@@ -12,7 +12,7 @@ use durahub_cluster::{Error, GroupId, Leadership};
 use durahub_engine::HubId;
 use durahub_proto::peer::ask::About;
 use durahub_proto::peer::ask_outcome::Outcome;
-use durahub_proto::peer::{Ask, AskOutcome, NotLeader, Work, WorkOf};
+use durahub_proto::peer::{Ask, AskOutcome, NotLeader, WorkOf};
 use futures::future::try_join_all;
 use prost::Message as _;
 use tokio::time::Instant;
@@ -26,12 +26,6 @@ use crate::dispatch::work_queues::HubBacklog;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a node repeats an incomplete count of open work items.
 const REPEAT_PAUSE: Duration = Duration::from_millis(50);
-
-impl From<HubBacklog> for Work {
-    fn from(HubBacklog { turns, activities, entities }: HubBacklog) -> Work {
-        Work { turns, activities, entities }
-    }
-}
 
 impl LeaderClient {
     /// Counts the open work items of a task hub in the whole cluster.

@@ -30,7 +30,7 @@ use crate::dispatch::requests::request::{LeaderRequest, encoded};
 use crate::dispatch::streams::GatewaySessions;
 use crate::partition::change_tag::ChangeTag;
 use crate::partition::state_machine::EngineView;
-use crate::partition::watch::{Awaited, InstanceWatchers, WaitCondition};
+use crate::partition::watch::{Awaited, WaitCondition};
 
 /// Time after which the leader responds to a call that waits for an instance, even if the instance has not changed.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,7 +42,6 @@ pub(crate) struct LeaderService {
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) completions: CompletionHandler,
     pub(crate) lease_transfer: Arc<LeaseTransfer>,
-    pub(crate) watchers: InstanceWatchers,
     pub(crate) sessions: GatewaySessions,
     pub(crate) node_condition: OnceLock<Box<dyn Fn() -> NodeCondition + Send + Sync>>,
 }
@@ -54,7 +53,7 @@ impl LeaderService {
             About::TakeOver(message) => self.lease_transfer.receive_leases(message),
             About::StoppingNode(node) => self.sessions.expect_stop(node),
             About::WorkOf(WorkOf { partitions }) => {
-                return Ok(Outcome::Work(self.local_backlog(hub, &partitions)?.into()));
+                return Ok(Outcome::Work(self.local_backlog(hub, &partitions)?));
             }
             About::ItemsOf(request) => {
                 return Ok(Outcome::ItemStates(self.item_states(hub, &request)));
@@ -127,7 +126,7 @@ impl LeaderService {
         let partition = self.dispatcher.partitions.of(at.hub, &at.instance);
         let mut leadership = partition.leadership();
         // The wait is registered before the read, so that no change is missed.
-        let mut waiter = self.watchers.register(&at, &awaited);
+        let mut waiter = self.dispatcher.watchers.register(&at, &awaited);
         let is_over = |view: &dyn View| match &awaited {
             Awaited::Status(wanted) => {
                 read::head(view, &at).map_or(known, |it| wanted.is_met_by(it.status()))
@@ -188,13 +187,8 @@ impl LeaderService {
     }
 }
 
-/// Returns the handler for requests and channels from other nodes.
-pub(crate) fn application_handler(service: Arc<LeaderService>) -> Arc<dyn ApplicationHandler> {
-    Arc::new(PeerHandler(service))
-}
-
 /// Passes requests and channels of other nodes to the [`LeaderService`].
-struct PeerHandler(Arc<LeaderService>);
+pub(crate) struct PeerHandler(pub(crate) Arc<LeaderService>);
 
 impl ApplicationHandler for PeerHandler {
     fn handle_request(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {

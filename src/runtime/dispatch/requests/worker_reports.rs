@@ -131,7 +131,7 @@ impl LeaderService {
                     phase: phase.into(),
                     since: status.since.0,
                     accepting: status.accepting.try_into().unwrap_or(u32::MAX),
-                    run: boot_id,
+                    boot_id,
                     stream,
                     abandoned: status.abandoned,
                     sent_again_at: status.sent_again_at.map(|time| time.0),
@@ -160,7 +160,7 @@ impl LeaderService {
             let registry = queues.stream_registry.lock();
             let loads = tables.streams.loads().filter_map(|(stream, leased, is_silent)| {
                 let (boot_id, stream) = registry.global_id(stream)?;
-                Some(StreamLoad { run: boot_id, stream, leased: leased.to_vec(), is_silent })
+                Some(StreamLoad { boot_id, stream, leased: leased.to_vec(), is_silent })
             });
             let streams = registry.connected_workers(hub, WORKERS_MAX);
             let waiting = WorkKind::ALL.map(|kind| QueueLoad {

@@ -131,7 +131,7 @@ impl GatewaySession {
                 dispatcher.queues.stream_registry.lock().add_remote(
                     id,
                     sender,
-                    (open.run, number),
+                    (open.boot_id, number),
                     open.worker,
                 );
                 hub.open_stream(id, offer);

@@ -45,7 +45,7 @@ fn end() -> Action {
 }
 
 fn read_rows<T>(dispatch: &Dispatch, read: impl FnOnce(&dyn View) -> T) -> T {
-    dispatch.partitions.of(1, "a").read_stale(|rows| read(&EngineView(rows)))
+    dispatch.partitions().of(1, "a").read_stale(|rows| read(&EngineView(rows)))
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn all_rows_of_a_purged_instance_are_deleted() {
     run(&dispatch, tasks.chain([end()]).collect()).await;
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: 1, targets, ..Default::default() });
-    dispatch.partitions.of(1, "a").propose(encoded(purge)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(purge)).await.expect("commits");
     assert!(read_rows(&dispatch, read::sweep_due), "the command leaves some rows for the sweeper");
     until("the sweeper has deleted all rows", async || !read_rows(&dispatch, read::sweep_due))
         .await;
@@ -91,7 +91,7 @@ async fn a_deleted_hub_leaves_no_queue_behind() {
     let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
     let clear = Command::ClearHub(ClearHub { hub: 1 });
-    dispatch.partitions.of(1, "a").propose(encoded(clear)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(clear)).await.expect("commits");
     until("the queue of the task hub is removed", async || dispatch.queues.hub_ids().is_empty())
         .await;
 
@@ -115,7 +115,7 @@ async fn terminate(dispatch: &Dispatch) {
         ..Default::default()
     };
     let terminate = Command::Terminate(Terminate { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(encoded(terminate)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(terminate)).await.expect("commits");
 }
 
 /// A client can reuse an instance id after the leader has decided to terminate the earlier orchestration.
@@ -133,7 +133,7 @@ async fn a_forced_termination_of_another_generation_has_no_effect() {
             generation: Some(generation),
         };
         let command = encoded(Command::ForceTerminate(force));
-        dispatch.partitions.of(1, "a").propose(command).await.expect("commits");
+        dispatch.partitions().of(1, "a").propose(command).await.expect("commits");
         assert_eq!(head().is_some_and(|head| head.is_terminal()), generation == current);
     }
     node.stop().await;
@@ -158,7 +158,7 @@ async fn a_termination_takes_effect_even_if_the_worker_returns_no_action() {
     run(&dispatch, Vec::new()).await;
     let request = wire::SuspendRequest { instance_id: "a".into(), reason: None };
     let suspend = Command::Suspend(Suspend { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(encoded(suspend)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(suspend)).await.expect("commits");
     terminate(&dispatch).await;
     let mut stream = open_stream(&dispatch);
     let response = wire::OrchestratorResponse {
@@ -188,7 +188,7 @@ async fn a_termination_does_not_need_a_free_worker() {
     let raised =
         wire::RaiseEventRequest { instance_id: instance_id(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request: raised });
-    let partition = dispatch.partitions.of(1, "a");
+    let partition = dispatch.partitions().of(1, "a");
     partition.propose(encoded(raise)).await.expect("commits");
     let mut stream = open_stream(&dispatch);
     let completion_token = next(&mut stream).await.completion_token;
@@ -228,9 +228,9 @@ async fn retention_waits_until_an_instance_is_due() {
     let clock = Clock::system();
     let retention = RetentionTask {
         metadata,
-        partitions: dispatch.partitions.clone(),
+        partitions: dispatch.partitions().clone(),
         policy: policy.clone(),
-        metrics: dispatch.metrics.clone(),
+        metrics: dispatch.metrics().clone(),
         clock: clock.clone(),
         listener: Arc::new(|_| ()),
         entity_scans: Default::default(),

@@ -253,7 +253,7 @@ async fn start_leader()
 -> (crate::partition::state_machine::Node, Dispatch, tokio::task::JoinSet<()>, PartitionLeader, u64)
 {
     let (node, dispatch, leading) = start_dispatch().await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let mut leadership = partition.leadership();
     let leads = leadership.wait_for(|it| matches!(it, Leadership::Leader { .. }));
     let term = match *within("the node leads", leads).await.unwrap() {
@@ -284,14 +284,14 @@ async fn raise_event(dispatch: &Dispatch) {
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(RaiseEvent { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(raise)).await.expect("commits");
 }
 
 #[tokio::test]
 async fn the_next_leader_does_not_send_leased_items_again() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     let (mut stream, item) = first_turn(&dispatch, &mut leader, term).await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     assert_eq!(leases.len(), 1);
     dispatch.lease_transfer.receive_leases(TakeOver { partition: 1, term: term - 1, leases });
@@ -311,7 +311,7 @@ async fn a_new_leader_loads_its_queues_before_it_transfers_the_leases() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     leader.change_term(Some(term)).await;
     leader.change_term(None).await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let mut sending = std::pin::pin!(dispatch.lease_transfer.send_leases(partition.id(), 2));
     assert!((&mut sending).now_or_never().is_none(), "the transfer waits for the queues");
     leader.change_term(Some(term)).await;
@@ -325,7 +325,7 @@ async fn a_new_leader_loads_its_queues_before_it_transfers_the_leases() {
 async fn the_next_leader_does_not_count_a_completed_item_as_waiting() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     let (mut stream, first) = first_turn(&dispatch, &mut leader, term).await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let mut change_leader = async || {
         let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
         dispatch.lease_transfer.receive_leases(TakeOver { partition: 1, term: term - 1, leases });
@@ -353,7 +353,7 @@ async fn the_next_leader_does_not_count_a_completed_item_as_waiting() {
 async fn leases_of_another_term_or_of_finished_work_are_ignored() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     let (mut stream, first) = first_turn(&dispatch, &mut leader, term).await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     for sent_in in [term, term + 1] {
         dispatch.lease_transfer.receive_leases(TakeOver {
@@ -387,7 +387,7 @@ async fn leases_of_another_term_or_of_finished_work_are_ignored() {
 async fn a_lease_that_arrives_during_a_rejected_commit_ends() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     let (mut stream, item) = first_turn(&dispatch, &mut leader, term).await;
-    let partition = dispatch.partitions.all()[0].clone();
+    let partition = dispatch.partitions().all()[0].clone();
     let leases = dispatch.lease_transfer.collect_leases(&partition, term).await;
     leader.change_term(None).await;
     let mut scan = read::OpenWorkScan::default();
@@ -436,7 +436,7 @@ async fn old_leases_are_invalid_in_a_new_term() {
     let again = next(&mut stream).await;
     assert_ne!(first.completion_token, again.completion_token);
     dispatch.leader_client.complete_turn(1, response(&first), ()).await.expect("commits");
-    let head = dispatch.partitions.all()[0].read_stale(|rows| {
+    let head = dispatch.partitions().all()[0].read_stale(|rows| {
         read::head(&EngineView(rows), &InstanceKey::new(1, "a")).expect("is there")
     });
     assert!(head.history().events() > 0, "the turn is committed");
@@ -469,7 +469,7 @@ async fn waiting_items_are_sent_after_a_failed_leader_transfer() {
     let (node, dispatch, _leading, mut leader, term) = start_leader().await;
     leader.change_term(Some(term)).await;
     start(&dispatch).await;
-    let (partition, terms) = (dispatch.partitions.all()[0].clone(), &dispatch.dispatcher.terms);
+    let (partition, terms) = (dispatch.partitions().all()[0].clone(), &dispatch.dispatcher.terms);
     terms.begin_transfer(&partition, term - 1);
     terms.begin_transfer(&partition, term);
     assert!(dispatch.lease_transfer.collect_leases(&partition, term).await.is_empty());
@@ -503,7 +503,7 @@ async fn an_abandoned_item_is_refused_if_a_leader_transfer_begins_meanwhile() {
     let abandon = completions.handle_abandon(1, WorkKind::Turn, &item.completion_token, false);
     let mut abandon = Box::pin(abandon);
     assert!(futures::poll!(&mut abandon).is_pending());
-    dispatch.dispatcher.terms.begin_transfer(&dispatch.partitions.all()[0], term);
+    dispatch.dispatcher.terms.begin_transfer(&dispatch.partitions().all()[0], term);
     let now = dispatch.dispatcher.clock.now();
     dispatch.queues.with_hub(1, |hub| hub.at(now).release_claim(&turn("a"), lease));
     let refused = abandon.await;

@@ -97,7 +97,7 @@ fn leads_metadata(member: &Member) -> bool {
 }
 
 fn leads(member: &Member) -> bool {
-    member.dispatch.dispatcher.terms.can_count_work(&member.dispatch.partitions.all()[0])
+    member.dispatch.dispatcher.terms.can_count_work(&member.dispatch.partitions().all()[0])
 }
 
 fn worker(at: &Dispatch) -> WorkerStream {
@@ -206,8 +206,8 @@ async fn each_node_can_describe_the_workers_and_work_of_all_nodes() {
         let (connected, load) = (&report(&other).workers[0], &report(&leader).loads[0]);
         let item = &states.items[0];
         assert_eq!(
-            [(connected.run, connected.stream), (load.run, load.stream)],
-            [(item.run, item.stream); 2]
+            [(connected.boot_id, connected.stream), (load.boot_id, load.stream)],
+            [(item.boot_id, item.stream); 2]
         );
         assert_eq!(load.leased, [1, 0, 0]);
     }
@@ -227,14 +227,14 @@ async fn an_old_leader_cannot_commit_a_completion() {
     // This stops the tasks that react to a change of the leader. So the dispatcher of this node continues as if the
     // node were still the leader.
     leader.leading.shutdown().await;
-    let partition = &leader.dispatch.partitions.all()[0];
+    let partition = &leader.dispatch.partitions().all()[0];
     partition.transfer_leader(other.number).await.expect("it leads");
     until("the other node leads", async || leads(&other)).await;
     assert!(is_not_leader(
         leader.dispatch.leader_service.completions.commit_turn(1, Box::new(response(&token))).await
     ));
     let events = |at: &Member| {
-        let partition = &at.dispatch.partitions.all()[0];
+        let partition = &at.dispatch.partitions().all()[0];
         let head =
             partition.read_stale(|rows| read::head(&EngineView(rows), &InstanceKey::new(1, "a")));
         head.expect("is there").history().events()
@@ -253,7 +253,7 @@ async fn transfer_leader_with_lease() -> (Member, Member, WorkerStream, String) 
     start(&leader.dispatch).await;
     let mut stream = worker(&leader.dispatch);
     let token = next(&mut stream).await.completion_token;
-    let partition = leader.dispatch.partitions.all()[0].clone();
+    let partition = leader.dispatch.partitions().all()[0].clone();
     let Leadership::Leader { term } = *partition.leadership().borrow() else { panic!("leads") };
     leader.dispatch.dispatcher.terms.begin_transfer(&partition, term);
     let leases = leader.dispatch.lease_transfer.collect_leases(&partition, term).await;
@@ -313,7 +313,8 @@ async fn a_late_leader_transfer_does_not_replace_the_leases() {
     start(&leader.dispatch).await;
     let mut stream = worker(&leader.dispatch);
     next(&mut stream).await;
-    let Dispatch { partitions, queues, dispatcher, lease_transfer, .. } = &leader.dispatch;
+    let Dispatch { queues, dispatcher, lease_transfer, .. } = &leader.dispatch;
+    let partitions = &dispatcher.partitions;
     let partition = &partitions.all()[0];
     let term = dispatcher.terms.leading_term(partition).expect("it leads");
     // A completion of this turn is being committed, so the transfer must wait.
@@ -330,7 +331,7 @@ async fn a_late_leader_transfer_does_not_replace_the_leases() {
     queues.with_hub(1, |hub| hub.forget_partition(|_| true));
     late.await;
     let terms = &other.dispatch.dispatcher.terms;
-    let received = terms.begin_term(&other.dispatch.partitions.all()[0], Some(term + 1), 0);
+    let received = terms.begin_term(&other.dispatch.partitions().all()[0], Some(term + 1), 0);
     assert_eq!(received.len(), 1);
     leader.stop().await;
     other.stop().await;
@@ -351,7 +352,7 @@ async fn a_request_follows_the_named_leader() {
             let refusal = Error::NotLeader { leader: names_leader.then_some(named) };
             async move { if is_last { Ok(()) } else { Err(refusal) } }
         };
-        let partition = &leader.dispatch.partitions.all()[0];
+        let partition = &leader.dispatch.partitions().all()[0];
         let answer =
             partition.call_leader(REQUEST_SEARCH_TIMEOUT, Repetition::Forbidden, ask).await;
         answer.expect("an answer");

@@ -142,7 +142,7 @@ async fn a_draining_gateway_waits_for_items_of_other_leaders() {
         hub: 1,
         request,
     });
-    leader.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
+    leader.partitions().of(1, "a").propose(encoded(raise)).await.expect("commits");
     until("the next turn is ready", async || turns(&leader) == (1, 0)).await;
     let mut other_stream = worker(&leader, 1);
     assert!(next(&mut other_stream).await.request.is_some());

@@ -92,7 +92,7 @@ pub(crate) async fn start(dispatch: &Dispatch) {
         ..Default::default()
     };
     let start = Command::Start(command::Start { hub: 1, request, ..Default::default() });
-    dispatch.partitions.of(1, "a").propose(encoded(start)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(start)).await.expect("commits");
 }
 
 pub(crate) async fn next(stream: &mut WorkerStream) -> wire::WorkItem {
@@ -142,7 +142,7 @@ async fn a_cancelled_call_leaves_no_lease() {
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let raise = Command::RaiseEvent(command::RaiseEvent { hub: 1, request });
-    dispatch.partitions.of(1, "a").propose(encoded(raise)).await.expect("commits");
+    dispatch.partitions().of(1, "a").propose(encoded(raise)).await.expect("commits");
     let mut events = 0;
     while events < 4 {
         let item = next(&mut stream).await;
@@ -246,7 +246,7 @@ async fn a_completion_keeps_its_permit_when_its_caller_disconnects() {
 async fn an_activity_with_a_result_needs_one_log_entry() {
     let (node, dispatch, _leading) = start_dispatch().await;
     let (mut stream, activity) = activity(&dispatch).await;
-    let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
+    let last_index = || dispatch.partitions().of(1, "a").progress().last_index.unwrap_or(0);
     let before = last_index();
     dispatch.leader_client.complete_activity(1, result(&activity), ()).await.expect("is OK");
     next(&mut stream).await;
@@ -259,7 +259,7 @@ async fn an_activity_with_a_result_needs_one_log_entry() {
 async fn a_result_and_its_speculative_turn_share_one_log_entry() {
     let (node, dispatch, _leading) = start_dispatch().await;
     let (mut stream, activity) = activity(&dispatch).await;
-    let last_index = || dispatch.partitions.of(1, "a").progress().last_index.unwrap_or(0);
+    let last_index = || dispatch.partitions().of(1, "a").progress().last_index.unwrap_or(0);
     let before = last_index();
     let mut call = Box::pin(dispatch.leader_client.complete_activity(1, result(&activity), ()));
     assert!(futures::poll!(&mut call).is_pending(), "the call waits for its commit");
@@ -285,7 +285,7 @@ async fn an_event_that_arrives_during_a_speculative_turn_gets_the_next_turn() {
     let request =
         wire::RaiseEventRequest { instance_id: "a".into(), name: "E".into(), input: None };
     let event = encoded(Command::RaiseEvent(command::RaiseEvent { hub: 1, request }));
-    dispatch.partitions.of(1, "a").propose(event).await.expect("is OK");
+    dispatch.partitions().of(1, "a").propose(event).await.expect("is OK");
     let response = wire::OrchestratorResponse { completion_token, ..Default::default() };
     dispatch.leader_client.complete_turn(1, response, ()).await.expect("is OK");
     let item = next(&mut stream).await.request;

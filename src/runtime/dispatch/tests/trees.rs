@@ -30,7 +30,8 @@ async fn children_are_read_in_several_responses() {
     dispatch.leader_client.complete_turn(1, response, ()).await.expect("commits");
 
     let roots = ["a", "nobody", "a"].map(|id| TreeNodeRef::root(id.to_owned()));
-    let nodes = read_tree_nodes(dispatch.partitions.of(1, "a"), 1, &roots).await.expect("it leads");
+    let nodes =
+        read_tree_nodes(dispatch.partitions().of(1, "a"), 1, &roots).await.expect("it leads");
     assert_eq!(nodes.len(), 2);
     for tree_node in nodes {
         assert_eq!((&*tree_node.target.instance, tree_node.more), ("a", None));

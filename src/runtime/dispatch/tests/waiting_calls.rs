@@ -72,7 +72,7 @@ async fn a_wait_ends_when_the_instance_completes_or_is_deleted() {
 
     let targets = vec![PurgeTarget { instance: "a".into(), generation: 0 }];
     let purge = Command::Purge(Purge { hub: 1, targets, ..Default::default() });
-    leader.partitions.of(1, "a").propose(encoded(purge)).await.expect("commits");
+    leader.partitions().of(1, "a").propose(encoded(purge)).await.expect("commits");
     // The instance was deleted. If a caller has seen the instance before, its wait ends at once. Otherwise the call
     // waits until the instance is created.
     expect_news(wait(&leader, true, true)).await;
@@ -88,7 +88,7 @@ async fn a_wait_ends_when_the_instance_completes_or_is_deleted() {
 #[tokio::test]
 async fn a_wait_ends_when_its_caller_disconnects() {
     let (node, leader, _leading) = start_dispatch().await;
-    let waiting = || leader.watchers.count(&InstanceKey::new(1, "a"));
+    let waiting = || leader.watchers().count(&InstanceKey::new(1, "a"));
     let (cancelled, remaining) = (wait(&leader, true, false), wait(&leader, true, false));
     until("both calls wait", async || waiting() == 2).await;
     cancelled.abort();

@@ -112,13 +112,7 @@ impl Tree<'_> {
                     _ => self.add_group(&owner, entry.clone(), depth).await,
                 }
             }
-            self.add_more(
-                &key,
-                depth,
-                entries.len().saturating_sub(first + size),
-                "later",
-                first + size,
-            );
+            self.add_rest(&key, depth, entries.len(), "later", first + size);
         }
         .boxed()
     }
@@ -171,13 +165,7 @@ impl Tree<'_> {
         for part in parts.iter().skip(first).take(NESTED_ENTRIES) {
             self.add_step(owner, part, depth + 1).await;
         }
-        self.add_more(
-            &key,
-            depth + 1,
-            newest.saturating_sub(first),
-            "later",
-            first + NESTED_ENTRIES,
-        );
+        self.add_rest(&key, depth + 1, parts.len(), "later", first + NESTED_ENTRIES);
     }
 
     async fn add_step(&mut self, owner: &Owner<'_>, step: &Step, depth: usize) {
@@ -187,10 +175,7 @@ impl Tree<'_> {
         {
             row.step.worker = Some(report.worker_label(worker));
         }
-        if step.kind != StepKind::Child {
-            return self.push(depth, row);
-        }
-        let Some(id) = step.instance_id.as_deref() else {
+        let (StepKind::Child, Some(id)) = (step.kind, step.instance_id.as_deref()) else {
             return self.push(depth, row);
         };
         let opens_at_first = owner.failed_step == Some(step.number)
@@ -308,13 +293,7 @@ impl Tree<'_> {
         for step in group.iter().skip(first).take(NESTED_ENTRIES) {
             self.add_attempts(owner, step, depth + 1).await;
         }
-        self.add_more(
-            &key,
-            depth + 1,
-            steps.len().saturating_sub(first + NESTED_ENTRIES),
-            "more",
-            first + NESTED_ENTRIES,
-        );
+        self.add_rest(&key, depth + 1, steps.len(), "more", first + NESTED_ENTRIES);
     }
 
     fn push(&mut self, depth: usize, row: StepRow) {
@@ -328,6 +307,11 @@ impl Tree<'_> {
                 RowContent::More(format!("{} {word}", number(count)), self.link(key, Some(first)));
             self.rows.push(Row { depth, content });
         }
+    }
+
+    /// Adds the link to the entries from `first` on, if `total` has any.
+    fn add_rest(&mut self, key: &str, depth: usize, total: usize, word: &str, first: usize) {
+        self.add_more(key, depth, total.saturating_sub(first), word, first);
     }
 
     /// Returns the first entry of an open row, or `None` for a closed one.

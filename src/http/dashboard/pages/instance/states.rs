@@ -33,60 +33,24 @@ pub(super) fn kind_name(kind: StepKind) -> &'static str {
     }
 }
 
-/// What an open step is doing.
-#[derive(Clone, Copy)]
-enum OpenState {
-    WaitsForRetry,
-    WaitsForLimit,
-    WaitsForWorker,
-    /// A timer, or a lock that is not granted yet.
-    Waits,
-    HoldsLock,
-    Runs,
-    Unknown,
-}
-
-impl OpenState {
-    fn of(step: &Step) -> OpenState {
-        match step.kind {
-            _ if step.server_retries.as_ref().is_some_and(|it| it.next_attempt_at.is_some()) => {
-                OpenState::WaitsForRetry
-            }
-            _ if step.waits_for_limit => OpenState::WaitsForLimit,
-            _ if step.waits_for_worker => OpenState::WaitsForWorker,
-            StepKind::Lock if step.started_at.is_some() => OpenState::HoldsLock,
-            StepKind::Lock | StepKind::Timer => OpenState::Waits,
-            _ if step.started_at.is_some() => OpenState::Runs,
-            _ => OpenState::Unknown,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            OpenState::WaitsForRetry => "waiting for its next attempt",
-            OpenState::WaitsForLimit => "waiting for a limit",
-            OpenState::WaitsForWorker => "waiting for a worker",
-            OpenState::Waits => "waiting",
-            OpenState::HoldsLock => "held",
-            OpenState::Runs => "running",
-            OpenState::Unknown => "open",
-        }
-    }
-
-    fn class(self) -> &'static str {
-        match self {
-            OpenState::WaitsForRetry
-            | OpenState::WaitsForLimit
-            | OpenState::WaitsForWorker
-            | OpenState::Waits => "pending",
-            OpenState::HoldsLock | OpenState::Runs | OpenState::Unknown => "running",
-        }
+/// Returns the words for what an open step is doing, and its class.
+fn open_state(step: &Step) -> (&'static str, &'static str) {
+    let awaits_retry = step.server_retries.as_ref().is_some_and(|it| it.next_attempt_at.is_some());
+    match step.kind {
+        _ if awaits_retry => ("waiting for its next attempt", "pending"),
+        _ if step.waits_for_limit => ("waiting for a limit", "pending"),
+        _ if step.waits_for_worker => ("waiting for a worker", "pending"),
+        StepKind::Lock if step.started_at.is_some() => ("held", "running"),
+        // A timer, or a lock that is not granted yet.
+        StepKind::Lock | StepKind::Timer => ("waiting", "pending"),
+        _ if step.started_at.is_some() => ("running", "running"),
+        _ => ("open", "running"),
     }
 }
 
 pub(super) fn state_name(step: &Step) -> &'static str {
     match (step.state, step.kind) {
-        (StepState::Open, _) => OpenState::of(step).name(),
+        (StepState::Open, _) => open_state(step).0,
         (StepState::Queued, _) => "in the inbox",
         (StepState::TooLate, _) => "too late",
         (StepState::Dropped, _) => "dropped",
@@ -107,7 +71,7 @@ pub(super) fn state_class(step: &Step) -> &'static str {
     match (step.state, step.kind) {
         (_, StepKind::Suspension) => "suspended",
         (_, StepKind::Termination) => "terminated",
-        (StepState::Open, _) => OpenState::of(step).class(),
+        (StepState::Open, _) => open_state(step).1,
         (StepState::Queued, _) => "pending",
         (StepState::Completed, _) if step.is_unfollowed_event => "pending",
         (StepState::Completed, _) => "completed",

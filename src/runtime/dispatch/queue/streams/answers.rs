@@ -102,7 +102,7 @@ impl StreamTable {
         self.open.get_mut(&id).is_some_and(|it| !it.is_full() && it.worker.begin_probe(now))
     }
 
-    /// `run` identifies this node.
+    /// `boot_id` identifies this node.
     pub(crate) fn record_answered_probe(
         &mut self,
         id: StreamId,
@@ -149,7 +149,7 @@ impl StreamTable {
         news
     }
 
-    /// Adds what the node `sender` has seen. `run` identifies this node. Returns whether items may be sent now.
+    /// Adds what the node `sender` has seen. `boot_id` identifies this node. Returns whether items may be sent now.
     pub(crate) fn merge_answers(
         &mut self,
         id: StreamId,
