@@ -100,7 +100,7 @@ impl RepairService for OwnServices {
     ) -> RpcResult<own::JsonResponse> {
         audit_subject(&request, |it| &it.instance_id);
         let (hub, options) = (self.view(&request).await?, options_in(request.get_ref())?);
-        let pass = hub.repair_family(&request.get_ref().instance_id, &options);
+        let pass = self.api.repair_family(&hub, &request.get_ref().instance_id, &options);
         self.respond_with_json(&request, pass.boxed()).await
     }
 }

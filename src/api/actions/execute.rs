@@ -80,7 +80,7 @@ impl Operation for InstanceAction {
                 done.warnings = api.rewind(hub.id, options.into_wire(id)).await?
             }
             ActionRequest::Repair(options) => {
-                done.warnings = hub.repair_family(&id, &options).boxed().await?.warnings
+                done.warnings = api.repair_family(&hub, &id, &options).boxed().await?.warnings
             }
             ActionRequest::Reset(options) => done.warnings = api.reset(&hub, id, options).await?,
             ActionRequest::Restart(options) => {

@@ -146,7 +146,7 @@ impl Operation for RepairInstance {
 
     async fn execute(self, actor: Actor<'_>) -> Result<Done<RepairPreview>, Status> {
         let hub = actor.view().await?;
-        Box::pin(hub.repair_family(&self.id, &self.options)).await.map(Done::new)
+        Box::pin(actor.api.repair_family(&hub, &self.id, &self.options)).await.map(Done::new)
     }
 }
 

@@ -33,19 +33,6 @@ impl HubView {
         Ok(preview)
     }
 
-    pub async fn repair_family(
-        &self,
-        id: &str,
-        options: &FamilyOptions,
-    ) -> Result<RepairPreview, Status> {
-        let reason = options.reason.clone().map(Text::from);
-        self.api.check_payload("reason", reason.as_ref())?;
-        let request = self.family_request(options).await?;
-        let mut plan = self.api.plan_family(id, request.clone()).await?;
-        self.api.execute_plan(&mut plan, reason).await?;
-        Ok(RepairPreview::of_plan(&plan, &request, false))
-    }
-
     async fn family_request(&self, options: &FamilyOptions) -> Result<FamilyRequest, Status> {
         let attempt = match &options.attempt {
             None => self.api.now(),
@@ -71,6 +58,21 @@ impl HubView {
 }
 
 impl Api {
+    /// Makes one pass.
+    pub async fn repair_family(
+        &self,
+        hub: &HubView,
+        id: &str,
+        options: &FamilyOptions,
+    ) -> Result<RepairPreview, Status> {
+        let reason = options.reason.clone().map(Text::from);
+        self.check_payload("reason", reason.as_ref())?;
+        let request = hub.family_request(options).await?;
+        let mut plan = self.plan_family(id, request.clone()).await?;
+        self.execute_plan(&mut plan, reason).await?;
+        Ok(RepairPreview::of_plan(&plan, &request, false))
+    }
+
     /// Plans one pass for an orchestration. Its ancestors take part, because each must take back the failure of its child.
     pub(crate) async fn plan_family(
         &self,

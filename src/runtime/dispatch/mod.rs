@@ -38,6 +38,7 @@
 //! - [`registry`], [`work_queues`]: how to reach each worker stream; the queues of all task hubs;
 //! - [`reporting`], [`limits`]: metrics, spans and notices; the limits of task hubs for concurrent work and for rates;
 //! - [`dispatcher`]: sends ready items;
+//! - [`stuck_activities`]: logs the activities that are overdue or were given back;
 //! - [`deadlines`], [`timeouts`]: ends expired leases; fails slow activities, and sends probes;
 //! - [`idle`]: whether a server for tests may skip time;
 //! - [`completion`]: commits results, and sends the next turn meanwhile;
