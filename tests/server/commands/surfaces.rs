@@ -16,17 +16,17 @@ hub list                     | list_hubs get_hub get_caller       | /../../hubs
 hub create                   | create_hub                         | /create-hub
 hub delete                   | delete_hub                         | /delete-hub
 hub set                      | set_settings                       | /settings
-hub apply                    | - a file belongs to a deploy       | - a file belongs to a deploy
-hub diff                     | - a file belongs to a deploy       | - a file belongs to a deploy
-hub export                   | - a file belongs to a deploy       | - a file belongs to a deploy
+hub apply                    | apply_file                         | - a file belongs to a deploy
+hub diff                     | apply_file                         | - a file belongs to a deploy
+hub export                   | export_file                        | - a file belongs to a deploy
 hub init                     | - a file belongs to a deploy       | - a file belongs to a deploy
 hub schema                   | - a file belongs to a deploy       | - a file belongs to a deploy
 hub health                   | get_health                         | /health
 hub health --only            | get_health                         | /health/activity?name=pay
-hub freeze                   | set_settings                       | /settings
+hub freeze                   | set_settings get_work              | /settings
 hub unfreeze                 | set_settings                       | /settings
-hub retention                | set_retention                      | /retention
-hub rule                     | list_limits                        | /limits
+hub retention                | set_retention preview_settings     | /retention
+hub rule                     | list_rules change_rule             | /limits
 hub rule --timeout           | put_limit                          | /limit-set
 hub rule --on-cancel         | set_settings                       | /handler
 hub limit                    | list_limits                        | /limits
@@ -42,6 +42,7 @@ instance list --parent       | list_children                      | /orchestrati
 instance start               | start_orchestration                | /start
 instance start --id          | start_orchestration_with_id        | /start
 instance get                 | get_orchestration get_payload      | /orchestrations/a
+instance get                 | explain_retention get_held_turn    | /orchestrations/a
 instance wait                | list_waiting_reasons               | /orchestrations/a
 instance history             | list_history_events                | /orchestrations/a?tab=events
 instance steps               | list_steps get_step                | /orchestrations/a?tab=history
@@ -99,7 +100,7 @@ cluster check-scale-in       | - needs a process on a machine     | - the same
 cluster recover              | - for a cluster without a quorum   | - the same
 cluster new-id               | - changes local files              | - the same
 cluster compact              | - reports until the nodes end      | - the same
-time advance                 | - only for tests                   | - the same
+time advance                 | advance_time                       | - only for tests
 ";
 
 #[tokio::test]
