@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use durahub_api::model::Items;
 use durahub_base::input::duration;
+use durahub_proto::ErrorReason;
 use durahub_proto::own::rest_service_client::RestServiceClient;
 use durahub_proto::own::{RestRequest, RestResponse};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::connect::{Connection, Rpc, durable_task_client};
 use super::failure::{Failure, Reason};
@@ -103,7 +104,7 @@ impl RestCall {
         // Such a path could belong to another operation.
         if self.has_empty_segment {
             let text = "an id or a name is empty; check the arguments, and the variables in them";
-            return Err(Status::invalid_argument(text).into());
+            return Err(ErrorReason::InvalidRequest.error(text).into());
         }
         let mut client =
             RestServiceClient::new(self.connection).max_decoding_message_size(usize::MAX);
@@ -115,8 +116,7 @@ impl RestCall {
                     env!("CARGO_PKG_VERSION"),
                     "); use the durahub binary of the server's version, which `durahub cluster status` shows"
                 );
-                Err(Failure::new(Reason::Other, text)
-                    .because(durahub_proto::ErrorReason::NotSupported))
+                Err(Failure::new(Reason::Other, text).because(ErrorReason::NotSupported))
             }
             answer => Ok(answer?.into_inner()),
         }

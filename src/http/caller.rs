@@ -20,6 +20,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use super::{Backend, HttpState, cookies};
@@ -39,6 +40,8 @@ pub(crate) struct Caller {
     body_memory: Mutex<Vec<OwnedSemaphorePermit>>,
     /// Set if the request has come through the gRPC port, which has read its body.
     forwarded: Option<RequestReservation>,
+    /// The headers of the gRPC call that has carried the request. They show whether it has passed a proxy.
+    call_headers: MetadataMap,
 }
 
 impl Caller {
@@ -72,6 +75,7 @@ impl Caller {
             reservations: Mutex::default(),
             body_memory: Mutex::default(),
             forwarded: request.extensions.get().cloned(),
+            call_headers: request.extensions.get().cloned().unwrap_or_default(),
         })
     }
 
@@ -183,7 +187,7 @@ impl Caller {
     pub(crate) fn check_operator_connection(&self) -> Result<(), Status> {
         let mut extensions = Extensions::new();
         extensions.insert(self.connection.clone());
-        self.backend.cluster.check_connection(&extensions)
+        self.backend.cluster.check_connection(&self.call_headers, &extensions)
     }
 
     /// Reads the body of the request when the node has memory for it.

@@ -70,6 +70,8 @@ impl Operation for InstanceAction {
                     done.warnings.push(text.to_owned());
                 }
             }
+            // A command would still store its options, and a frozen task hub would refuse it.
+            ActionRequest::Terminate(_) if done.no_effect.is_some() => {}
             ActionRequest::Terminate(options) => {
                 if !options.no_handler {
                     done.warnings.extend(hub.coming_handler(&id, Action::Terminate).boxed().await?);

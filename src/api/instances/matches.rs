@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use durahub_base::input::choice::most_similar;
-use durahub_base::input::words::{clean, key_and_value, quote, words};
+use durahub_base::input::words::{clean, key_and_value, quote, unquote, words};
 use durahub_engine::read::{
     CountByName, CountRuns, ListFilter, ListInstances, TextCondition, TextField,
 };
@@ -242,11 +242,12 @@ fn near_match(
     }
     if condition.field() == TextField::Tag && known.is_empty() {
         let tags = sample.iter().flat_map(|it| it.tags.keys()).map(String::as_str);
-        return Some(format!(
-            "tag:{}={}",
-            quote(most_similar(&condition.tag, tags)?),
-            raw.split_once('=')?.1
-        ));
+        let tag = quote(most_similar(&condition.tag, tags)?);
+        // The option `--tag` puts the key and the value into one pair of quotes.
+        return Some(match raw.split_once('=')? {
+            (key, value) if unquote(key).is_ok() => format!("tag:{tag}={value}"),
+            _ => format!("tag:{tag}={}", quote(unquote(raw).ok()?.split_once('=')?.1)),
+        });
     }
     let typed = pattern.parts.concat();
     let contains =

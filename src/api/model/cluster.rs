@@ -6,6 +6,7 @@ use std::time::Duration;
 use durahub_cluster::admin::{AdminAuthorizer, AdminService};
 use durahub_proto::peer;
 use serde::Serialize;
+use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status};
 use utoipa::ToSchema;
 
@@ -163,8 +164,12 @@ impl ClusterView {
     }
 
     /// Fails if the caller with this connection may not change the cluster, whatever its role is.
-    pub fn check_connection(&self, connection: &Extensions) -> Result<(), Status> {
-        let admitted = self.policy.admit("Drain", "", &Default::default(), connection);
+    pub fn check_connection(
+        &self,
+        headers: &MetadataMap,
+        connection: &Extensions,
+    ) -> Result<(), Status> {
+        let admitted = self.policy.admit("Drain", "", headers, connection);
         admitted.map_err(|refusal| Status::permission_denied(refusal.message()))
     }
 

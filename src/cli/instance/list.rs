@@ -71,15 +71,18 @@ pub struct ListArgs {
 }
 
 impl ListArgs {
-    /// All conditions as one filter. An option with an empty value is no condition.
+    /// All conditions as one filter. In a list, an option with an empty value is no condition. A summary does not show
+    /// what it has counted, so the server must refuse such a value there.
     fn query(&self) -> Result<String, Failure> {
         let tags = BTreeSet::from_iter(&self.tags);
         if BTreeSet::from_iter(tags.iter().map(|(key, _)| key)).len() < tags.len() {
             let text = "--tag: an instance has only one value per key; pass each key once";
             return Err(Failure::usage(text));
         }
-        let quoted =
-            |value: &Option<String>| value.as_deref().filter(|it| !it.is_empty()).map(exactly);
+        let is_summary = self.count || self.group_by.is_some();
+        let quoted = |value: &Option<String>| {
+            value.as_deref().filter(|it| is_summary || !it.is_empty()).map(exactly)
+        };
         let mut words = self.filter.words();
         words.extend(quoted(&self.prefix).map(|prefix| format!("id:{prefix}*")));
         words.extend(quoted(&self.name).map(|name| format!("name:{name}")));

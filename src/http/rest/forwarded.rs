@@ -67,6 +67,7 @@ fn request_in(call: tonic::Request<RestRequest>) -> Result<Request<Body>, Status
     request
         .extensions_mut()
         .insert(connection.ok_or_else(|| Status::internal("the connection is unknown"))?);
+    request.extensions_mut().insert(metadata.clone());
     let headers = request.headers_mut();
     if let Some(value) = metadata.into_headers().remove(header::AUTHORIZATION) {
         headers.insert(header::AUTHORIZATION, value);

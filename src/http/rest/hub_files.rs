@@ -39,7 +39,7 @@ async fn apply_file(request: ApiRequest) -> Answer<Report> {
         prunes: request.switch("prune")?,
         allows_deletion: request.switch("allowDeletion")?,
     };
-    if !request.switch("dryRun")? {
+    if !request.is_dry_run()? {
         return Ok(Json(request.apply(ApplyFile(file)).await?));
     }
     let hub = request.path.get("hub");
@@ -73,7 +73,7 @@ async fn change_rule(request: ApiRequest) -> Answer<Report> {
         options: request.json()?,
         allows_deletion: request.switch("allowDeletion")?,
     };
-    if !request.switch("dryRun")? {
+    if !request.is_dry_run()? {
         return Ok(Json(request.apply(change).await?));
     }
     let hub = request.hub().await?;

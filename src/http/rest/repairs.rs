@@ -79,7 +79,7 @@ async fn preview_repair(request: ApiRequest) -> Answer<RepairPreview> {
     responses((status = 204), (status = 200, body = RepairPreview, description = "A dry run.")))]
 async fn reset_orchestration(request: ApiRequest) -> Result<Response, Problem> {
     let options: ResetOptions = request.json()?;
-    if !request.switch("dryRun")? {
+    if !request.is_dry_run()? {
         return Ok(request.act(ActionRequest::Reset(options)).await?.into_response());
     }
     let (hub, id) = (request.hub().await?, request.id());

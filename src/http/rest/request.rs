@@ -184,6 +184,20 @@ impl ApiRequest {
         value.map_err(|_| invalid(name, "must be true or false"))
     }
 
+    /// Whether the request asks only for a preview.
+    pub(super) fn is_dry_run(&self) -> Result<bool, Problem> {
+        self.require_value("dryRun")?;
+        self.switch("dryRun")
+    }
+
+    /// Refuses an empty value of a parameter that guards a change. Otherwise an unset variable in a script would remove the guard.
+    pub(super) fn require_value(&self, name: &str) -> Result<(), Problem> {
+        if self.query.all(name).any(str::is_empty) {
+            return Err(invalid(name, "has no value; add one, or remove the parameter"));
+        }
+        Ok(())
+    }
+
     /// Returns an id of 32 hexadecimal digits that depends only on the header `Idempotency-Key`. Empty without a key.
     pub(super) fn id_from_key(&self) -> String {
         let key = self.headers.get(KEY_HEADER).filter(|key| !key.is_empty());

@@ -56,6 +56,7 @@ async fn get_server_schedule(request: ApiRequest) -> Answer<ServerSchedule> {
     params(("onlyIfMissing", Query), ("revision", Query), ("paused", Query)),
     request_body = ScheduleSettings, responses((status = 204)))]
 async fn put_server_schedule(request: ApiRequest) -> Result<StatusCode, Problem> {
+    request.require_value("revision")?;
     let revision =
         request.query.has("revision").then(|| request.query.number("revision")).transpose()?;
     let revision = request.switch("onlyIfMissing")?.then_some(0).or(revision);

@@ -1,5 +1,6 @@
 //! The requests of the REST API at the gRPC port, which the command line sends.
 
+use harness::TestServer;
 use harness::rest::{forward, message};
 use serde_json::{Value, json};
 use tonic::{Code, Request, Status};
@@ -93,4 +94,15 @@ async fn commands_need_no_dashboard_and_reach_no_page() {
         let refused = forward(secured.channel(None), request).await.unwrap_err();
         assert!(refused.message().starts_with("path: must begin with /api/"), "{refused}");
     }
+}
+
+#[tokio::test]
+async fn without_authentication_the_client_of_a_proxy_cannot_change_the_cluster() {
+    let server = TestServer::start().await;
+    let drain = message("POST /api/v1/cluster/nodes/1/drain", Value::Null);
+    let mut proxied = Request::new(drain.clone());
+    proxied.metadata_mut().insert("x-forwarded-for", "192.0.2.1".parse().unwrap());
+    let refused = forward(server.client().channel(), proxied).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+    forward(server.client().channel(), drain).await.unwrap();
 }

@@ -38,6 +38,7 @@ mod retries;
 mod rules_by_name;
 mod sagas;
 mod side_effects;
+mod slips;
 mod surfaces;
 mod unawaited;
 mod values;
