@@ -109,8 +109,10 @@ impl RestCall {
         let mut client =
             RestServiceClient::new(self.connection).max_decoding_message_size(usize::MAX);
         match client.call(self.request).await {
-            // A node that does not know the call gives no reason.
-            Err(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
+            // The peer port has the same code, but a message that says what to do.
+            Err(status)
+                if status.code() == Code::Unimplemented && status.message() == "no such call" =>
+            {
                 let text = concat!(
                     "the server has another version than this command (",
                     env!("CARGO_PKG_VERSION"),
