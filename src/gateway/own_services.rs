@@ -16,7 +16,7 @@ use durahub_proto::own::repair_service_server::RepairService;
 use durahub_proto::own::rest_service_server::RestService;
 use durahub_proto::own::task_hub_file_service_server::TaskHubFileService;
 use futures::FutureExt as _;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::sidecar::audit_subject;
 use super::{RpcResult, hub_name, resolve_hub};
@@ -54,7 +54,12 @@ impl RestService for OwnServices {
             (hub_name(request.metadata())?, request.extensions().get::<Arc<Identity>>());
         if request.metadata().contains_key("taskhub") && identity.is_some_and(|it| it.may_read(hub))
         {
-            self.api.resolve_hub(hub).await?;
+            // The route reports a missing task hub itself, and audits the attempt.
+            if let Err(status) = self.api.resolve_hub(hub).await
+                && !matches!(status.code(), Code::NotFound | Code::InvalidArgument)
+            {
+                return Err(status);
+            }
         }
         let reservation = RequestReservation::of(request.extensions());
         let reserve = self.api.reserve_response(&reservation);

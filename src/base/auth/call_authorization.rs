@@ -127,6 +127,8 @@ impl Authorizer {
         let decision = self.decide(&identity, rule, hub(&head.headers));
         let is_audited = rule.is_some_and(|rule| rule.audited)
             || matches!(decision, Err(Denial::Forbidden(_)))
+// The unread message of a REST request may be a change.
+|| (decision.is_err() && head.uri.path() == super::REST_CALL)
             // For `ReadNamed`, the handler checks the caller's role, because the task hub is named in the request body.
             // A denial by the handler also needs an audit line.
             || (decision.is_ok() && is_rule_for(Requirement::ReadNamed));

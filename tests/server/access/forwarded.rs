@@ -106,3 +106,18 @@ async fn without_authentication_the_client_of_a_proxy_cannot_change_the_cluster(
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     forward(server.client().channel(), drain).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_failed_attempt_has_an_audit_line() {
+    let secured = SecuredServer::start(&[]).await;
+    for (token, hub, code) in [("wrong", "a", 6), (secured.token("root"), "missing", 3)] {
+        let line = ["instance", "cancel", "order", "--task-hub", hub];
+        assert_eq!(secured.run(&line, &[("DURAHUB_TOKEN", token)]).0, code);
+    }
+    let lines = audit::lines(&secured, 2).await;
+    let rows = lines.iter().map(|it| json!([it["what"], it["hub"], it["decision"]]));
+    assert_eq!(
+        rows.collect::<Vec<_>>(),
+        [json!(["Call", null, "denied"]), json!(["CancelInstance", "missing", "allowed"])]
+    );
+}
