@@ -31,7 +31,7 @@ async fn export_file(request: ApiRequest) -> Result<Response, Problem> {
 /// The request creates the task hub if it is missing, and is safe to repeat. The path names the task hub, whatever the file says.
 #[utoipa::path(put, path = "/hubs/{hub}/file", tag = "Task hubs",
     params(("prune", Query), ("allowDeletion", Query), ("dryRun", Query)),
-    request_body(content = String, content_type = "application/toml", example = json!("[activities.charge]\nconcurrent = 5\n")),
+    request_body(content = String, content_type = "text/plain", example = json!("[activities.charge]\nconcurrent = 5\n")),
     responses((status = 200, body = Report)))]
 async fn apply_file(request: ApiRequest) -> Answer<Report> {
     let file = own::TaskHubFile {

@@ -121,6 +121,44 @@ test("a task hub can be created, configured and deleted", async () => {
   assert.ok(!(await names()).includes("brief"));
 });
 
+test("a file and a rule can be previewed, applied and read", async () => {
+  const file = async (method, query = "", body = undefined) => {
+    const answer = await fetch(`${server.url}/api/v1/hubs/filed/file${query}`, { method, body });
+    if (answer.ok) successes.add(`${method} /api/v1/hubs/filed/file`);
+    return answer;
+  };
+  const text = "[activities.charge]\nconcurrent = 5\n";
+  const preview = await (await file("PUT", "?dryRun=true", text)).json();
+  assert.equal(await statusOf("GET", "/hubs/filed"), 404);
+  assert.deepEqual((await (await file("PUT", "", text)).json()).changes, preview.changes);
+  assert.ok((await (await file("GET")).text()).includes(text));
+
+  const route = "/hubs/filed/rules?kind=activity&name=charge";
+  const values = async () => rows((await server.api("GET", route)).rules, "option", "value");
+  await server.api("PATCH", `${route}&dryRun=true`, { concurrent: "7" });
+  assert.deepEqual(await values(), ["concurrent 5"]);
+  await server.api("PATCH", route, { concurrent: "7" });
+  assert.deepEqual(await values(), ["concurrent 7"]);
+});
+
+test("a script can see what retention, a freeze, a replay and the clock would meet", async () => {
+  // The other tests need a clock that has not moved.
+  const own = new RecordingServer([]);
+  await own.ready();
+  const hub = await own.hub("idle");
+  await hub.start("ended", "Echo");
+  await hub.api("POST", "/orchestrations/ended/terminate");
+  await hub.untilStatus("ended", "terminated");
+  const before = Date.now();
+  const { now } = await own.api("POST", "/time/advance", { milliseconds: 1000 });
+  assert.ok(Date.parse(now) >= before + 1000, now);
+  const expiring = async (time) => (await hub.api("POST", "/settings/preview", { "keep-terminated": time })).count;
+  assert.deepEqual([await expiring("1s"), await expiring("1d")], [1, 0]);
+  assert.equal((await hub.api("GET", "/orchestrations/ended/retention")).text, null);
+  assertHas(await hub.api("GET", "/work"), { workers: [], runningItems: 0 });
+  assert.deepEqual((await hub.api("GET", "/orchestrations/ended/held-turn")).newEvents, []);
+});
+
 test("a limit can be set, paused, resumed and lifted", async () => {
   const [hub, route] = [await server.hub("limited"), "/limits/activity/Charge*"];
   const state = async () => (await items(hub, "/limits")).map((it) => [it.name, it.perTag, it.isPaused, it.settings.concurrent]);
@@ -521,8 +559,11 @@ test("every operation refuses an unknown parameter and an unknown field", async 
   for (const { name, requestBody } of operations) {
     const [method, route] = name.replace("/api/v1", "").replace(/{\w+}/g, "1").split(" ");
     const answers = [await server.request(method, `${route}?colour=red`)];
-    if (method !== "GET") answers.push(await server.request(method, route, { colour: "red" }));
-    const fields = ["colour", requestBody ? "colour" : "body"];
+    const query = route.endsWith("/rules") ? "?kind=activity&name=a" : "";
+    if (method !== "GET") answers.push(await server.request(method, route + query, { colour: "red" }));
+    // The errors of a file name its lines, and those of a rule name its flags.
+    const inBody = route.endsWith("/file") ? null : query ? "--colour" : "colour";
+    const fields = ["colour", requestBody ? inBody : "body"];
     answers.forEach(({ body }, index) => assertHas({ ...body, name }, { name, status: 400, field: fields[index] }));
   }
 });
@@ -558,6 +599,7 @@ test("schemathesis finds no server error, and no answer that the document lacks"
   };
   // The reads come first, because the other operations destroy the examples.
   const missed = uncalled([...(await fuzz("--include-method=GET")), ...(await fuzz("--exclude-method=GET"))]);
-  const hasBody = ({ responses }) => responses[200] ?? responses[201];
+  // The scene has no handler to waive. The commands' tests read that answer.
+  const hasBody = ({ operationId, responses }) => operationId !== "waive_handler" && (responses[200] ?? responses[201]);
   assert.deepEqual(rows(operations.filter(hasBody), "name").filter((name) => missed.includes(name)), []);
 });

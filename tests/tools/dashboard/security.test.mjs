@@ -134,23 +134,27 @@ test("each operation of the REST API requires its role", async () => {
     ...each(VIEW, `get_hub list_workers list_unclaimed_names list_refused_names get_failures get_health get_series
       list_orchestrations get_orchestration list_waiting_reasons list_steps get_step list_children list_entities
       get_entity get_entity_answer list_locks list_schedules list_server_schedules get_server_schedule list_jobs get_job
-      plan_repair preview_repair list_executions count_orchestrations export_orchestrations list_limits`),
-    ...each(READ, "list_history_events get_payload"),
+      plan_repair preview_repair list_executions count_orchestrations export_orchestrations list_limits get_work explain_retention
+      list_rules preview_settings`),
+    ...each(READ, "list_history_events get_payload get_held_turn export_file"),
     ...each(CONTRIBUTE, `start_orchestration start_orchestration_with_id raise_event suspend_orchestration
       resume_orchestration cancel_orchestration terminate_orchestration rewind_orchestration restart_orchestration purge_orchestration
       signal_entity call_entity purge_entity pause_schedule resume_schedule delete_schedule
       put_server_schedule pause_server_schedule resume_server_schedule trigger_server_schedule
       delete_server_schedule backfill_server_schedule create_job pause_job resume_job stop_job
       repair_orchestration reset_orchestration control_step resend_activities waive_handler`),
-    ...each(ADMINISTER, "set_retention set_settings put_limit pause_limit resume_limit delete_limit delete_hub create_hub"),
+    ...each(ADMINISTER, `set_retention set_settings put_limit pause_limit resume_limit delete_limit apply_file change_rule
+      delete_hub create_hub`),
     ...each(OBSERVE, "get_cluster"),
-    ...each(OPERATE, "drain_node undrain_node transfer_leader"),
+    ...each(OPERATE, "drain_node undrain_node transfer_leader advance_time"),
   ]);
   const [all, job] = [await operations(), { action: "purge", q: "id:*" }];
   assert.deepEqual(all.map((it) => it.name).sort(), [...expected.keys()].sort());
   const bodies = {
     create_job: job,
     put_limit: { concurrent: 1 },
+    change_rule: { concurrent: "1" },
+    advance_time: { milliseconds: 1 },
     transfer_leader: { node: 9 },
     reset_orchestration: { to: "0" },
     control_step: { action: "fire" },
@@ -160,9 +164,11 @@ test("each operation of the REST API requires its role", async () => {
   for (const [name, users] of expected) {
     const { method, route } = all.find((it) => it.name === name);
     const body = name.startsWith("start") ? { name: "Flow" } : bodies[name];
-    const [hub, statuses] = method === "get" ? ["shop", [200]] : ["rest", [200, 201, 202, 204, 404, 409]];
+    const [hub, statuses] = method === "get" || name === "preview_settings" ? ["shop", [200]] : ["rest", [200, 201, 202, 204, 404, 409]];
     const headers = name === "call_entity" ? { prefer: "wait=0" } : {};
-    await checkRoles(users, statuses, route({ hub }), { method, headers, body: JSON.stringify(body) });
+    const query = name === "change_rule" ? "?kind=activity&name=a" : "";
+    const text = name === "apply_file" ? "[activities.a]\nconcurrent = 1" : JSON.stringify(body);
+    await checkRoles(users, statuses, route({ hub }) + query, { method, headers, body: text });
   }
   await checkRoles(VIEW, [200], "/api/v1/hubs/shop/jobs", { body: JSON.stringify({ ...job, dryRun: true }) });
 });
