@@ -52,23 +52,25 @@ impl RestService for OwnServices {
         // As in the calls of the SDKs, the header can create a task hub (`dynamic_task_hubs`).
         let (hub, identity) =
             (hub_name(request.metadata())?, request.extensions().get::<Arc<Identity>>());
-        if request.metadata().contains_key("taskhub") && identity.is_some_and(|it| it.may_read(hub))
-        {
-            // The route reports a missing task hub itself, and audits the attempt.
-            if let Err(status) = self.api.resolve_hub(hub).await
-                && !matches!(status.code(), Code::NotFound | Code::InvalidArgument)
-            {
-                return Err(status);
+        let names_hub = request.metadata().contains_key("taskhub");
+        let mut missing_hub = None;
+        if names_hub && identity.is_some_and(|it| it.may_read(hub)) {
+            match self.api.resolve_hub(hub).await {
+                Err(status) if status.code() == Code::NotFound => missing_hub = Some(status),
+                resolved => _ = resolved?,
             }
         }
+        // The route must audit an attempt in a missing task hub, but only this error says what to do.
+        let explain =
+            |status: Status| missing_hub.filter(|it| it.code() == status.code()).unwrap_or(status);
         let reservation = RequestReservation::of(request.extensions());
         let reserve = self.api.reserve_response(&reservation);
         // A wait must not keep the other calls of its connection from their responses.
         let (reserved, response) = if request.get_ref().wait_milliseconds.is_some() {
-            let response = self.rest.forward(request).await?;
+            let response = self.rest.forward(request).await.map_err(explain)?;
             (reserve.await?, response)
         } else {
-            (reserve.await?, self.rest.forward(request).await?)
+            (reserve.await?, self.rest.forward(request).await.map_err(explain)?)
         };
         Ok(reserved.respond(response))
     }
