@@ -108,7 +108,7 @@ public sealed class TestKitTests
 
         await using DurahubServer server = await StartAsync(new());
         error = await Assert.ThrowsAsync<InvalidOperationException>(() => server.RunAsync("instance", "get", "none"));
-        Assert.Contains("there is no instance none", error.Message);
+        Assert.Contains("instance none does not exist", error.Message);
         await Assert.ThrowsAsync<ArgumentOutOfRangeException>(() => server.AdvanceAsync(TimeSpan.FromDays(-1)));
     }
 
