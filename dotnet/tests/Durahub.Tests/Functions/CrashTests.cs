@@ -9,6 +9,7 @@ public sealed class CrashTests
     public async Task A_turn_runs_again_after_one_crash_and_fails_after_two()
     {
         using Node node = await Node.StartAsync("--ephemeral");
+        await node.AskAsync("hub", "set", "default", "--on-nondeterminism", "fail");
         using FunctionsHost host = await FunctionsHost.StartAsync("node", node.ConnectionString());
 
         await host.BeginAsync("crashes", "survives", PlanCrashes(node, first: 1, later: 1));
@@ -29,7 +30,6 @@ public sealed class CrashTests
     public async Task A_hold_keeps_a_turn_after_its_second_crash()
     {
         using Node node = await Node.StartAsync("--ephemeral");
-        await node.AskAsync("hub", "set", "default", "--on-nondeterminism", "hold");
         using FunctionsHost host = await FunctionsHost.StartAsync("node", node.ConnectionString());
 
         await host.BeginAsync("crashes", "order", PlanCrashes(node, first: 0, later: 100));
