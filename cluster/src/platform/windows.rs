@@ -59,7 +59,7 @@ fn transfer_all(total: usize, mut step: impl FnMut(usize) -> io::Result<usize>) 
 ///
 /// # Errors
 /// If the system does not provide the numbers.
-pub(crate) fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
+pub fn disk_space(path: &Path) -> io::Result<(u64, u64)> {
     // Windows would answer for the drive of a missing path.
     fs::metadata(path)?;
     let disk = fs2::statvfs(std::path::absolute(path)?)?;
@@ -81,7 +81,7 @@ pub(crate) fn allocate(file: &File, _from: u64, to: u64) -> io::Result<bool> {
 ///
 /// # Errors
 /// If the path does not exist, or the user may not write to it.
-pub(crate) fn open_for_sync(path: &Path) -> io::Result<File> {
+pub fn open_for_sync(path: &Path) -> io::Result<File> {
     // A directory opens only with this flag.
     let open = || File::options().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path);
     when_released(path, open)
