@@ -215,9 +215,8 @@ pub(crate) struct StoredInstance {
     pub(crate) status_before_failure: Option<u64>,
 }
 
-#[cfg(feature = "testing")]
 impl InstanceRecord {
-    /// A running orchestration with a history of this size, and with `pending` open steps.
+    /// For the tests of other packages: a running orchestration with a history of this size, and with `pending` open steps.
     pub fn with_history(history_events: u32, history_bytes: u64, pending: u32) -> InstanceRecord {
         StoredInstance { history_events, history_bytes, pending, ..Default::default() }.into()
     }
