@@ -62,6 +62,16 @@ async fn a_command_moves_the_clock(sdk: Sdk) {
 }
 
 #[tokio::test]
+async fn the_clock_skips_after_the_deletion_of_a_task_hub() {
+    let sdk = Sdk::python();
+    let (_server, operator, mut application) = start(&sdk, &["--ephemeral", "--skip-time"]).await;
+    operator.text("hub create empty");
+    operator.text("hub delete empty --yes");
+    application.start_instance("remind", "later", json!([1]), json!({}));
+    assert_eq!(application.result("later"), 1);
+}
+
+#[tokio::test]
 async fn a_server_that_keeps_data_does_not_move_its_clock() {
     let mut server = TestServer::start().await;
     let error = Operator::new(server.addresses.grpc, "default").refusal("time advance 1h");

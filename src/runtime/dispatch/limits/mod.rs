@@ -182,6 +182,10 @@ impl Limiter {
 
     /// Returns the earliest time at which a keeper can request permits, in nanoseconds since the Unix epoch.
     pub(super) fn next_search(&self) -> Option<i64> {
+        // The keepers begin with the first limit. Until then, they search for nothing, even if they are woken.
+        if !self.is_used.load(Ordering::Acquire) {
+            return None;
+        }
         self.permits.read().values().filter_map(|permits| *permits.next_search.lock()).min()
     }
 
