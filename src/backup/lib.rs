@@ -13,7 +13,7 @@
 //!
 //! - [`location`]: a directory or a prefix in a bucket;
 //! - [`manifest`]: the names, the description and the checksums of a backup;
-//! - [`write`](mod@write): stores a backup;
+//! - [`write`](mod@write): stores a backup, and [`large_file`] one of its snapshots;
 //! - [`encryption`]: encrypts and decrypts its snapshots;
 //! - [`read`]: lists and verifies backups;
 //! - [`choice`]: finds the backup and the restore point for a restore, and [`timeline`] notices a wrong clock;
@@ -36,6 +36,7 @@ mod choice;
 mod continuous;
 mod encryption;
 mod freeze;
+mod large_file;
 mod leader;
 mod location;
 mod manifest;

@@ -25,7 +25,7 @@ pub struct Location {
     /// The location as the user has written it.
     text: String,
     /// `None` for a bucket.
-    directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
 }
 
 impl Location {

@@ -1,7 +1,6 @@
 //! Stores a backup while the cluster sends it. The node or the command keeps only a few pieces in memory.
 
 use std::io::Write as _;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -11,21 +10,17 @@ use durahub_cluster::backup::BackupStream;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::TryStreamExt as _;
-use object_store::buffered::BufWriter;
 use ring::digest::{self, SHA256};
-use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
-use super::buckets::part_bytes;
 use super::encryption::{FileEncryption, PublicKeys};
-use super::location::{Location, flatten};
+use super::large_file::LargeFile;
+use super::location::Location;
 use super::manifest::{
     BackupKind, BackupName, CHECKSUMS, ChainLink, Checksums, MANIFEST, Manifest, short_origin,
 };
 use super::read::list;
 
-/// Number of parts of a large file that are uploaded at the same time.
-const PARALLEL_PARTS: usize = 2;
 /// Number of backups that may begin and fail, before the error is final.
 const MAX_BACKUPS: u32 = 5;
 /// The error is also final if no backup can begin for this time.
@@ -103,16 +98,10 @@ async fn write_files(
     manifest: &mut Manifest,
     keys: &PublicKeys,
 ) -> anyhow::Result<()> {
-    let (mut checksums, part_bytes) = (Checksums::default(), part_bytes()?);
+    let mut checksums = Checksums::default();
     for &group in &manifest.groups {
         let name = manifest.snapshot_name(group);
-        let cannot_write = || format!("cannot write {directory}/{name}");
-        let mut file = BufWriter::with_capacity(
-            Arc::clone(&directory.store),
-            directory.file(&name),
-            part_bytes,
-        )
-        .with_max_concurrency(PARALLEL_PARTS);
+        let mut file = LargeFile::create(directory, &name)?;
         let mut hash = digest::Context::new(&SHA256);
         let copied = async {
             let mut encryption = Some(keys.begin_file()?);
@@ -121,16 +110,15 @@ async fn write_files(
                 (piece, encryption) = next_piece(stream, group, open).await?;
                 hash.update(&piece);
                 manifest.bytes += piece.len() as u64;
-                file.put(piece).await.map_err(flatten).with_context(cannot_write)?;
+                file.add(piece).await?;
             }
             anyhow::Ok(())
         };
         if let Err(error) = copied.await {
-            // A bucket keeps the parts of an unfinished upload, and does not list them.
-            let _ = file.abort().await;
+            file.abort().await;
             return Err(error);
         }
-        file.shutdown().await.map_err(flatten).with_context(cannot_write)?;
+        file.finish().await?;
         checksums.add(&name, hash.finish());
     }
     if let Some(link) = &manifest.log {

@@ -1,4 +1,4 @@
-//! A backup to a slow location, beside a purge.
+//! Large backups: to a slow location beside a purge, and to a disk that others share.
 
 use std::process::{Command, Stdio};
 
@@ -71,4 +71,29 @@ async fn paused_backup_contains_what_a_purge_deletes_meanwhile() {
     for id in &new {
         assert!(client.get(id).await.is_none(), "{id}");
     }
+}
+
+/// A large sync would keep the syncs of the Raft log waiting.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_syncs_a_large_partition_in_small_parts() {
+    let server = TestServer::start_with_args(&["--partitions=1"]).await;
+    for number in 0..50 {
+        let id = format!("invoice-{number}");
+        server.client().start(&id, "Archive", harness::noise(&id, 512 << 10)).await;
+    }
+    let library = crate::preload::compile("large_data/sync_sizes.c");
+    let location = tempfile::tempdir().unwrap();
+    let printed =
+        run(command(&server, "backup --to").arg(location.path()).env("LD_PRELOAD", &library));
+
+    let mut sizes = vec![0_u64];
+    sizes.extend(printed.lines().filter_map(|it| it.strip_prefix("synced ")?.parse::<u64>().ok()));
+    let backup = location.path().read_dir().unwrap().next().unwrap().unwrap().path();
+    let file_bytes = backup.join("partition-1.snapshot.gz").metadata().unwrap().len();
+    assert!(
+        file_bytes > 16 << 20 && sizes.last() == Some(&file_bytes),
+        "{sizes:?} of {file_bytes}"
+    );
+    assert!(sizes.windows(2).all(|pair| pair[1] - pair[0] < 8 << 20), "{sizes:?}");
 }
