@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs three nodes with cold rows and 512 MiB on the modelled cloud disk, under a steady load and a retention.
+"""Runs three nodes with 512 MiB on the modelled cloud disk, under a steady load and a retention.
 
 They store backups, one restarts, and one dies and is replaced. The number of orders is reached after a third of the time.
 Exits with 1 if an order was lost, or if a partition has waited for more than two seconds without an election.
@@ -119,7 +119,7 @@ def main() -> None:
 
     with ExitStack() as stack:
         backups = stack.enter_context(tempfile.TemporaryDirectory())
-        flags = ["--storage-cold-rows", "--memory-budget=512MiB", f"--backup-to={backups}", "--backup-keep=2"]
+        flags = ["--memory-budget=512MiB", f"--backup-to={backups}", "--backup-keep=2"]
         flags += [f"--backup-every={seconds // 6}s", f"--retention-completed={retention}s", f"--retention-failed={retention}s"]
         cluster = Cluster(stack, options.program, nodes=3, flags=flags)
         pool, done = stack.enter_context(ThreadPoolExecutor()), threading.Event()

@@ -106,6 +106,9 @@ pub struct Options {
     /// small gain, and keeps few log entries. The function must return immediately. The default function always returns
     /// false.
     pub disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Function that returns true while the process is nearing its memory limit. The node then moves its rows to cold files
+    /// sooner. The default function always returns false.
+    pub memory_is_tight: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Function that receives the size of the disk, and returns how many bytes the file `reserve` must leave free. With
     /// these free bytes, the application should refuse new work and continue existing work. The default function returns 0.
     pub kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
@@ -131,7 +134,7 @@ pub struct Options {
     pub archives_logs: bool,
     /// Usual time until the application archives an entry.
     pub archive_interval: Duration,
-    /// The first bytes of the keys whose rows move from the database to cold files. If there are none, no row moves.
+    /// The first bytes of the keys whose rows move from the database to cold files.
     pub cold_tables: &'static [u8],
     /// Growth of a database after which its rows move. Tests lower it.
     pub cold_move_bytes: u64,
@@ -156,6 +159,7 @@ impl Default for Options {
             limits: BatchSizes::default(),
             admit: Arc::new(|_| Ok(())),
             disk_is_short: Arc::new(|| false),
+            memory_is_tight: Arc::new(|| false),
             kept_free: Arc::new(|_| 0),
             commit: String::new(),
             backup_keys: Vec::new(),

@@ -69,7 +69,7 @@ table! {
         DEAD_BYTES = "durahub_store_cold_dead_bytes", Bytes,
             "Size of the deleted and replaced rows in the cold files, before compression. Merges drop them";
         MOVES_WAITING = "durahub_store_moves_waiting", Count,
-            "1 if cold rows are turned on, but no row may move yet";
+            "1 while the rows of an upgraded node stay in its database, because a rollback is still possible";
         DAMAGED_PARTITIONS = "durahub_store_damaged_partitions", Count,
             "Partitions whose replica on this node runs although some of its cold rows are damaged";
         ROW_BYTES = "durahub_store_row_bytes", Bytes,

@@ -42,6 +42,8 @@ pub use values::ByteSize;
 
 /// Environment variable with the path of the configuration file.
 const CONFIG_VARIABLE: &str = "DURAHUB_CONFIG";
+/// During an upgrade, a node shares its file with nodes of the previous release, which need this setting.
+const IGNORED_SETTING: &str = "storage.cold_rows";
 
 impl Config {
     /// Reads the configuration from the file, the environment variables and the flags. `variable` returns the value of
@@ -58,7 +60,7 @@ impl Config {
         let file = Config::file(flags, variable).map(|path| read_file(&path, &mut problems));
 
         let (mut config, mut of_opentelemetry) = (Config::default(), Vec::new());
-        let mut origin_of_attributes = String::new();
+        let (mut origin_of_attributes, mut origin_of_ignored) = (String::new(), None);
         for mut setting in config.settings() {
             let from_variable = |name: &str| {
                 Some((
@@ -81,6 +83,9 @@ impl Config {
                 .or_else(from_file);
             let Some((value, origin)) = winner else { continue };
             let text = value.as_str().unwrap_or_default().trim();
+            if setting.key == IGNORED_SETTING {
+                origin_of_ignored = Some(origin.clone());
+            }
             if setting.key == "tracing.resource_attributes" {
                 origin_of_attributes.clone_from(&origin);
             }
@@ -114,6 +119,12 @@ impl Config {
             &mut config.tracing.resource_attributes.values_mut(),
         );
         config.unused.extend(opentelemetry::ignored(variable, config.tracing.endpoint.is_some()));
+        config.warnings.extend(origin_of_ignored.map(|origin| {
+            format!(
+                "{IGNORED_SETTING} ({origin}) has no effect, because each node moves its rows to cold files; \
+                 remove it when all nodes are upgraded"
+            )
+        }));
         let changed = config.changed_settings().into_iter().map(|(key, _)| key);
         let of_auth = changed.filter(|key| key.starts_with("auth."));
         let of_auth = of_auth.filter(|key| key != "auth.mode" && key != "auth.open_metrics");
@@ -214,7 +225,7 @@ impl Config {
              # flags and variables separate the items with commas.\n",
         );
         let mut table = String::new();
-        for setting in self.clone().settings() {
+        for setting in self.clone().settings().into_iter().filter(|it| it.key != IGNORED_SETTING) {
             if setting.table() != table {
                 table = setting.table().to_owned();
                 text += &format!("\n[{table}]\n");

@@ -169,8 +169,7 @@ settings! {
         /// fires no timers. Results of workers, reads and deletions are still possible. auto: 128MiB, or 4% of the disk
         /// if that is less.
         critical_free: Watermark = Watermark::Auto, any(), reload: true;
-        /// Moves instances, histories and entities from the database to compressed files. Turn it on for more than a million
-        /// stored instances: they then need almost no memory, less disk space, and no time at a start.
+        /// Has no effect, because each node moves its rows to compressed files. Remove it when all nodes run 0.1.4.
         cold_rows: bool = false, any();
     }
 

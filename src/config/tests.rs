@@ -38,6 +38,18 @@ fn configuration_without_sources_is_the_default() {
 }
 
 #[test]
+fn the_setting_for_cold_rows_only_causes_a_warning() {
+    for case in [
+        Case { file: Some("[storage]\ncold_rows = false"), ..Case::default() },
+        Case { variables: &[("DURAHUB_STORAGE_COLD_ROWS", "true")], ..Case::default() },
+        Case { flags: &["--storage-cold-rows"], ..Case::default() },
+    ] {
+        let [warning] = load(&case).unwrap().warnings.try_into().unwrap();
+        assert!(warning.starts_with("storage.cold_rows") && warning.contains("has no effect"));
+    }
+}
+
+#[test]
 fn a_later_source_wins() {
     let file = "partitions = 2\ntask_hubs = [\"file\"]\nlog_level = \"error\"\n";
     let emulator = [("DTS_TASK_HUB_NAMES", "emulator,b"), ("DTS_EMULATOR_LOG_LEVEL", "Warning")];

@@ -142,8 +142,9 @@ fn node_settings(
     settings.options.commit = COMMIT.to_owned();
     let watermarks = pressure.clone();
     settings.options.kept_free = Arc::new(move |disk_bytes| watermarks.kept_free(disk_bytes));
-    let (disk_pressure, pressure) = (pressure.clone(), pressure.clone());
-    settings.options.disk_is_short = Arc::new(move || disk_pressure.is_disk_short());
+    let (disk, memory, pressure) = (pressure.clone(), pressure.clone(), pressure.clone());
+    settings.options.disk_is_short = Arc::new(move || disk.is_disk_short());
+    settings.options.memory_is_tight = Arc::new(move || memory.is_memory_tight());
     settings.options.admit = Arc::new(move |class| pressure.admit(class));
     settings
 }

@@ -62,9 +62,7 @@ pub(crate) fn cluster_settings(
     options.avoids_slow_nodes = config.avoid_slow_nodes;
     // The node itself needs the other half. Its memory budget does not limit the page cache.
     options.check_progress.set_page_cache_bytes(pressure::memory_limit().map(|bytes| bytes / 2));
-    if config.storage.cold_rows {
-        options.cold_tables = engine::state::COLD_TABLES;
-    }
+    options.cold_tables = engine::state::COLD_TABLES;
     options.cold_move_bytes = test_move_bytes().unwrap_or(options.cold_move_bytes);
     options.snapshot_every = config.snapshot_every;
     options.keep_entries = config.snapshot_every / 5;

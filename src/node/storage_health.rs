@@ -68,8 +68,8 @@ pub(super) async fn watch_memory(
             None => health.pass(STORAGE),
             Some(budget) => {
                 let warning = format!(
-                    "the stored data needs about {} of {} MiB (memory_budget), and each instance adds to that; turn on \
-                     storage.cold_rows, set a retention, or give the node more memory",
+                    "the stored data needs about {} of {} MiB (memory_budget), and each sleeping instance and waiting \
+                     work item adds to that; give the node more memory; see docs/alerts.md#durahubdataoutgrowsmemory",
                     needed >> 20,
                     budget >> 20
                 );

@@ -38,10 +38,14 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
-    /// Turns on `storage.cold_rows`. A cold file then has half of `move_bytes`.
-    pub fn use_cold_rows(&mut self, move_bytes: u64) {
-        self.env.push(("DURAHUB_STORAGE_COLD_ROWS".into(), "true".into()));
-        self.env.push(("TEST_COLD_MOVE_BYTES".into(), move_bytes.to_string()));
+    /// Lets rows move to cold files when a database has grown by this size. A cold file then has half of it.
+    pub fn move_rows_after(&mut self, bytes: u64) {
+        self.env.push(("TEST_COLD_MOVE_BYTES".into(), bytes.to_string()));
+    }
+
+    /// With the default size, the few rows of a random test would meet no move, no merge and no cold file.
+    pub fn move_rows_early(&mut self) {
+        self.move_rows_after(16 << 10);
     }
 }
 
@@ -79,6 +83,13 @@ impl TestServer {
     /// Starts a server with default options and waits until it is ready.
     pub async fn start() -> TestServer {
         TestServer::start_with(ServerOptions::default()).await
+    }
+
+    /// Like [`TestServer::start`], with [`ServerOptions::move_rows_early`].
+    pub async fn start_with_early_moves() -> TestServer {
+        let mut options = ServerOptions::default();
+        options.move_rows_early();
+        TestServer::start_with(options).await
     }
 
     /// Starts a server with more arguments and waits until it is ready.

@@ -50,7 +50,7 @@ async fn transfers_keep_the_total_and_release_all_locks() {
     );
     let began = Instant::now();
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut server = TestServer::start().await;
+    let mut server = TestServer::start_with_early_moves().await;
     let address = server.addresses.grpc.to_string();
     let (gateways, recorded_history) =
         (Arc::<Gateways>::default(), Arc::<RecordedHistory>::default());

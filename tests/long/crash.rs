@@ -57,7 +57,7 @@ fn acknowledged_work_survives_kill_9() {
 
 async fn crash(cycles: u64, seed: u64) -> anyhow::Result<()> {
     let began = Instant::now();
-    let mut server = TestServer::start().await;
+    let mut server = TestServer::start_with_early_moves().await;
     let recorded_history = Arc::new(RecordedHistory::default());
     let outcome = cycles_of_load(&mut server, &recorded_history, cycles, seed).await;
 

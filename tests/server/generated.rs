@@ -132,6 +132,9 @@ fn settings(reference: &str) -> Value {
     for own in OF_THE_CHART {
         assert!(seen.iter().any(|key| key == own), "there is no setting {own}");
     }
+    // The reference omits this setting, but the pods of the previous release still read it during an upgrade.
+    let help = "Has no effect. Remove it when all nodes run 0.1.4.";
+    put(&mut root, "storage.cold_rows", kind(&false.into(), help));
     root
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use durahub::config::Config;
 use durahub::node::in_process::InProcessNode;
 use durahub_cluster::FaultHook;
-use durahub_cluster::testing::Mistake;
 use parking_lot::Mutex;
 
 use crate::checks::groups;
@@ -66,8 +65,6 @@ impl Machine {
         config.limits.max_payload_bytes.0 = live_worker::PAYLOAD_BYTES;
         config.limits.max_entity_state_bytes = Some(config.limits.max_payload_bytes);
         config.task_hubs.extend([live_worker::HUB.into(), crate::cancels::HUB.into()]);
-        config.storage.cold_rows = std::env::var_os("DURAHUB_COLD_ROWS").is_some()
-            || [Mistake::SkipColdFileSync, Mistake::SkipTombstone].into_iter().any(Mistake::is_on);
         match members {
             None => config.join = machines().iter().map(|machine| address(machine.id)).collect(),
             Some(members) if members.start() == members.end() => {}

@@ -7,7 +7,7 @@
 //!
 //! The first command repeats one seed, and the second one runs the seeds 0 to 4999. `DURAHUB_LOG=info` prints the
 //! faults and the logs of one seed. `DURAHUB_MISTAKE` turns on a known mistake, and `DURAHUB_TIME_BOUNDS=1`
-//! or `DURAHUB_SLOW_NODE=1` selects another scenario. `DURAHUB_COLD_ROWS=1` moves rows to cold files.
+//! or `DURAHUB_SLOW_NODE=1` selects another scenario.
 //! docs/internals/simulation.md says which code runs and which code is replaced.
 //!
 //! - [`scenario`]: the course of a run; [`faults`], [`load`] and [`checks`] are its parts;
@@ -147,12 +147,6 @@ fn expect_all_to_pass(seeds: Range<u64>, variable: Option<(&str, String)>) {
 #[test]
 fn random_faults_violate_no_invariant() {
     expect_all_to_pass(test_seeds::or(DEFAULT_SEEDS), None);
-}
-
-/// The seed has three nodes.
-#[test]
-fn random_faults_with_cold_rows_violate_no_invariant() {
-    expect_all_to_pass(test_seeds::or(1..2), Some(("DURAHUB_COLD_ROWS", "1".into())));
 }
 
 /// R2.5, R2.34, R2.36, R5.16, R7.3. The three seeds have one, three and five nodes.

@@ -8,7 +8,7 @@
 //! <data>/reserve   occupies disk space for a start and for a compaction
 //! <data>/sled/     the databases, one directory each; the file `log-ends` says how far each Raft log was synced, and
 //!                  `starts` contains the start history of the node
-//! <data>/cold/     the files of the cold rows, one directory per group
+//! <data>/cold/     the files of the cold rows, one directory per group; see `DataDir::may_move_rows`
 //! <data>/log/      the Raft logs and votes of all groups
 //! <data>/snap/     snapshot files, one directory per group
 //! <data>/restore/  exists only while a restore runs, or after an interrupted restore
@@ -26,7 +26,9 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-use super::identity::{IDENTITY, Record, SHARDS_FORMAT, read_record, write_record};
+use super::identity::{
+    COLD_FORMAT, FORMAT, IDENTITY, Record, SHARDS_FORMAT, read_record, write_record,
+};
 pub use super::identity::{NodeIdentity, has_node};
 use crate::error::StartError;
 use crate::metadata::starts::StartHistory;
@@ -122,7 +124,19 @@ impl DataDir {
         }
         // A node that loses its data later must not return with the same incarnation.
         let _ = fs::remove_file(self.path.join(JOINING));
+        if self.identity().format >= COLD_FORMAT {
+            fs::create_dir_all(self.path.join(COLD_DIRECTORY))?;
+        }
         self.set_format(self.identity().format.max(SHARDS_FORMAT))
+    }
+
+    /// Whether rows may move to cold files.
+    ///
+    /// Say that a node of the previous release has kept all rows in its database. A rollback should find them there, so they stay
+    /// until the format rules it out. A node that is new, or that has moved rows before, has the directory `cold`, and does not wait.
+    pub(crate) fn may_move_rows(&self) -> bool {
+        let format = self.identity().format;
+        format == FORMAT || (format >= COLD_FORMAT && self.path.join(COLD_DIRECTORY).exists())
     }
 
     /// Keeps out the versions that would go on with a shared database. A log in this database must still be copied.

@@ -14,7 +14,7 @@ use crate::host::spawn_blocking;
 use crate::metadata::Metadata;
 use crate::metrics;
 use crate::node::data_dir::DataDir;
-use crate::node::identity::{BASELINE_FORMAT, COLD_FORMAT, FORMAT};
+use crate::node::identity::{BASELINE_FORMAT, FORMAT};
 use crate::store::KeyValueEngine;
 
 /// Time between two requests for the reports of the other nodes.
@@ -57,7 +57,6 @@ pub(super) struct FormatUpgrade {
     pub(super) engine: Arc<dyn KeyValueEngine>,
     pub(super) reports: Arc<ReportCollector>,
     pub(super) data_dir: Arc<Mutex<Option<DataDir>>>,
-    pub(super) has_cold_tables: bool,
 }
 
 impl FormatUpgrade {
@@ -69,10 +68,11 @@ impl FormatUpgrade {
             {
                 format = self.raise(format, &metadata).await;
             }
-            if format >= COLD_FORMAT {
+            let may_move = self.data_dir.lock().as_ref().is_some_and(DataDir::may_move_rows);
+            if may_move {
                 self.engine.cold_tier().inspect(|cold| cold.allow_moves());
             }
-            metrics::MOVES_WAITING.set(f64::from(self.has_cold_tables && format < COLD_FORMAT));
+            metrics::MOVES_WAITING.set(f64::from(!may_move));
             if format == FORMAT {
                 return;
             }

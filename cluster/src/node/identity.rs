@@ -24,7 +24,7 @@ pub(crate) const FORMAT: u32 = 10;
 pub(super) const BASELINE_FORMAT: u32 = 9;
 
 /// First format that may have cold files.
-pub(crate) const COLD_FORMAT: u32 = 8;
+pub(super) const COLD_FORMAT: u32 = 8;
 
 /// First format with one database per shard.
 pub(super) const SHARDS_FORMAT: u32 = 4;

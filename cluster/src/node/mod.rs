@@ -74,7 +74,6 @@ use crate::raft::leadership::Leadership;
 use crate::raft::log_purge::NodeLog;
 use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::KeyValueEngine;
-use crate::store::cold::ColdGroup;
 use crate::store::log::flusher::Flusher;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, NodeIdentity};
@@ -253,7 +252,6 @@ impl Node {
             engine: Arc::clone(&engine),
             reports: Arc::clone(&reports),
             data_dir: Arc::clone(&data_dir),
-            has_cold_tables: !options.cold_tables.is_empty(),
         };
         let mut tasks = vec![
             tokio::spawn(Arc::clone(&store).store_rows_regularly()),
@@ -262,7 +260,7 @@ impl Node {
             tokio::spawn(format_upgrade.run()),
         ];
         metrics::DAMAGED_PARTITIONS.set(0.0);
-        if engine.cold_tier().is_some_and(|cold| cold.groups().iter().any(ColdGroup::is_wanted)) {
+        if engine.cold_tier().is_some() {
             let damage = LateDamage { engine: Arc::clone(&engine), groups: Arc::clone(&groups) };
             tasks.push(tokio::spawn(damage.watch(session)));
         }

@@ -12,7 +12,6 @@ use crate::machine::GroupId;
 use crate::metadata::Metadata;
 use crate::metadata::starts::StartHistory;
 use crate::node::data_dir::{DataDir, NodeIdentity};
-use crate::node::identity::COLD_FORMAT;
 use crate::node::join::determine_identity;
 use crate::partition::Partition;
 use crate::raft::group::ReplicaContext;
@@ -60,7 +59,7 @@ pub(crate) async fn open_store(
             let disk = spawn_blocking(move || open(&path, options)).await??;
             data_dir.note_database()?;
             // A start can repeat the installation of a snapshot, which must not fill the database.
-            if data_dir.identity().format >= COLD_FORMAT {
+            if data_dir.may_move_rows() {
                 disk.cold_tier().inspect(|cold| cold.allow_moves());
             }
             engine = Arc::new(spawn_blocking(move || disk.delete_old_log().map(|()| disk)).await??);

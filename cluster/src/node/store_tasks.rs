@@ -31,6 +31,7 @@ pub(crate) struct StoreTasks {
     pub(super) groups: Arc<[Partition]>,
     pub(super) reports: Arc<ReportCollector>,
     disk_is_short: Arc<dyn Fn() -> bool + Send + Sync>,
+    memory_is_tight: Arc<dyn Fn() -> bool + Send + Sync>,
     kept_free: Arc<dyn Fn(u64) -> u64 + Send + Sync>,
     fault: FaultHook,
     /// Only the first of several failures in a row is logged.
@@ -52,6 +53,7 @@ impl StoreTasks {
             groups,
             reports,
             disk_is_short: Arc::clone(&options.disk_is_short),
+            memory_is_tight: Arc::clone(&options.memory_is_tight),
             kept_free: Arc::clone(&options.kept_free),
             fault: options.fault.clone(),
             has_reserve_failed: AtomicBool::new(false),
@@ -157,6 +159,7 @@ impl StoreTasks {
         let tasks = Arc::clone(self);
         let run = move || {
             let space = tasks.engine.disk_space()?;
+            space.set_memory_tight((tasks.memory_is_tight)());
             let result = work(space);
             tasks.resize_reserve(space);
             tasks.publish(space);

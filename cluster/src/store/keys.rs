@@ -19,7 +19,7 @@
 //! ```text
 //! 0x00                              applied record: position, membership, group time
 //! 0x00 0x01                         checksum of all other keys of the group (checksum.rs)
-//! 0x00 0x02 key                     first:u32 end:u32, the surplus chunks of a row; only in a group with cold rows
+//! 0x00 0x02 key                     first:u32 end:u32, the surplus chunks of a row; not in the metadata group
 //! 0x01 key                          row: 0x00 value; 0x01 length:u32 for a row in chunks; 0x02 length:u16 LZ4 block
 //! 0x02 key n:u32                    chunk n of a row
 //! ```

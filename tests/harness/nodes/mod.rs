@@ -33,11 +33,19 @@ pub struct ClusterOptions {
     pub links: bool,
     /// Log entries between two snapshots of a partition.
     pub snapshot_every: u64,
+    /// See [`ServerOptions::move_rows_early`].
+    pub early_moves: bool,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
-        ClusterOptions { members: 3, partitions: 4, links: false, snapshot_every: 50_000 }
+        ClusterOptions {
+            members: 3,
+            partitions: 4,
+            links: false,
+            snapshot_every: 50_000,
+            early_moves: false,
+        }
     }
 }
 
@@ -54,6 +62,12 @@ impl Cluster {
     /// Starts three nodes, and waits until each partition has a leader. The leaders may still move for some seconds.
     pub async fn start() -> Cluster {
         Cluster::start_with_options(ClusterOptions::default()).await
+    }
+
+    /// Like [`Cluster::start`], with [`ServerOptions::move_rows_early`].
+    pub async fn start_with_early_moves() -> Cluster {
+        Cluster::start_with_options(ClusterOptions { early_moves: true, ..Default::default() })
+            .await
     }
 
     pub async fn start_with_options(options: ClusterOptions) -> Cluster {
@@ -108,6 +122,9 @@ impl Cluster {
         ];
         let env = env.map(|(name, value)| (name.to_owned(), value)).into();
         let mut node = TestServer::prepare(ServerOptions { env, ..Default::default() });
+        if self.options.early_moves {
+            node.options_mut().move_rows_early();
+        }
         node.wait_limit = CLUSTER_LIMIT;
         self.nodes.insert(id, node);
         self.advertise(id).await;

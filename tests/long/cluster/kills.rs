@@ -17,7 +17,7 @@ const AWAY: Duration = Duration::from_millis(2500);
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::print_stderr)]
 async fn kill_9_of_any_node_loses_nothing() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with_early_moves().await;
     let load = Load::begin(&cluster).await;
     let partitions = cluster.options.partitions as usize;
     let mut gaps = Vec::new();

@@ -12,8 +12,13 @@ use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::wait::{until_time, within_time};
 use harness::{Program, WorkerOptions};
 
-const FIVE: ClusterOptions =
-    ClusterOptions { members: 5, partitions: 5, links: false, snapshot_every: 200 };
+const FIVE: ClusterOptions = ClusterOptions {
+    members: 5,
+    partitions: 5,
+    links: false,
+    snapshot_every: 200,
+    early_moves: false,
+};
 
 /// The load uses all gateways. Meanwhile one node is killed and restarted, a second one is removed, and a third one
 /// is killed while replicas move.

@@ -6,7 +6,7 @@ use durahub_proto::peer::StatusResponse;
 use durahub_proto::wire::{self, OrchestrationStatus};
 use harness::Worker;
 use harness::actions::{fail, failure};
-use harness::wait::{output, until, until_time};
+use harness::wait::{output, until};
 use tonic::Code;
 
 use super::*;

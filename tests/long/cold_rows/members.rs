@@ -1,21 +1,6 @@
 //! Members that are dead or have not started yet.
 
-use harness::server::previous_binary;
-use harness::wait::{until, until_time};
-
 use super::*;
-
-const WAITING: &str = "durahub_store_moves_waiting";
-
-fn has_cold_orders(cluster: &Cluster, id: u64) -> bool {
-    !files_with_input(&cluster.data(id), "order-0").is_empty()
-}
-
-fn wait_reasons(cluster: &Cluster) -> Vec<String> {
-    let output = cluster.run_command(1, &["status"]);
-    let text = String::from_utf8(output.stdout).unwrap();
-    text.lines().filter_map(|line| line.strip_prefix("WAITING: ")).map(str::to_owned).collect()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_replaces_a_dead_one_writes_its_first_snapshot_to_cold_files() {
@@ -30,7 +15,7 @@ async fn node_that_replaces_a_dead_one_writes_its_first_snapshot_to_cold_files()
 
     cluster.prepare_join(4).await;
     // The orders are too few for a move of this size.
-    cluster.options_mut(4).use_cold_rows(32 << 20);
+    cluster.options_mut(4).move_rows_after(32 << 20);
     cluster.restart(4).await;
     assert_succeeded(&cluster.run_command(1, &["remove-node", "3", "--yes"]));
     cluster.wait_for_removal(1, 3).await;
@@ -56,24 +41,4 @@ async fn rows_move_while_the_last_member_of_a_new_cluster_has_not_started() {
     cluster.restart(3).await;
     until_time(CLUSTER_LIMIT, "the format rises", async || format_of(&cluster.data(1)) == 10).await;
     assert_eq!(wait_reasons(&cluster), [""; 0]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "run it with: tests/run-with-tools previous_version"]
-async fn setting_takes_effect_while_a_member_of_the_previous_version_is_dead() {
-    let mut cluster =
-        Cluster::prepare(ClusterOptions { partitions: 1, ..Default::default() }).await;
-    cluster.options_mut(3).program = Some(previous_binary());
-    cluster.start_members_balanced().await;
-    run_orders(&cluster.client(1)).await;
-    until("node 1 knows all versions", async || format_of(&cluster.data(1)) == 9).await;
-    let [reason] = wait_reasons(&cluster).try_into().unwrap();
-    assert!(reason.starts_with("the features") && reason.ends_with("upgrade it."), "{reason}");
-
-    cluster.terminate(1).await;
-    cluster.kill9(3);
-    cluster.options_mut(1).use_cold_rows(MOVE_BYTES);
-    cluster.restart(1).await;
-    until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, 1)).await;
-    assert_eq!(format_of(&cluster.data(1)), 9, "node 3 may return, and the others be rolled back");
 }

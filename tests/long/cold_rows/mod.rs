@@ -1,18 +1,18 @@
-//! Real servers with `storage.cold_rows`, and with files of some kilobytes.
+//! Real servers whose cold files have some kilobytes.
 //!
-//! - [`setting`]: turning it on and off, and the ways on which rows reach a new data directory;
+//! - [`moves`]: when rows move, and the ways on which they reach a new data directory;
 //! - [`members`]: members that are dead or have not started yet;
+//! - [`upgrade`]: data directories of the previous version;
 //! - [`compaction`]: what `cluster compact` promises;
 //! - [`model`]: random changes and kills;
 //! - [`damage`]: a flipped bit that a start does not see.
-//!
-//! `.ci/run cold-rows` also runs other tests with the setting.
 
 mod compaction;
 mod damage;
 mod members;
 mod model;
-mod setting;
+mod moves;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -21,9 +21,10 @@ use futures::future::join_all;
 use harness::actions::complete;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::ServerOptions;
-use harness::wait::output_time;
+use harness::wait::{output_time, until_time};
 use harness::{Client, Program, TestServer, WorkerOptions};
 
+const WAITING: &str = "durahub_store_moves_waiting";
 const MOVE_BYTES: u64 = 64 << 10;
 const ORDERS: usize = 120;
 const INPUT_BYTES: usize = 3000;
@@ -41,19 +42,14 @@ fn input(id: &str) -> String {
 fn single_node(partitions: u32) -> ServerOptions {
     let args = vec![format!("--partitions={partitions}")];
     let mut options = ServerOptions { args, ..Default::default() };
-    options.use_cold_rows(MOVE_BYTES);
-    options
-}
-
-fn without_setting(mut options: ServerOptions) -> ServerOptions {
-    options.env.retain(|(name, _)| name != "DURAHUB_STORAGE_COLD_ROWS");
+    options.move_rows_after(MOVE_BYTES);
     options
 }
 
 async fn prepare_cluster() -> Cluster {
     let mut cluster =
         Cluster::prepare(ClusterOptions { partitions: 1, ..Default::default() }).await;
-    (1..=3).for_each(|id| cluster.options_mut(id).use_cold_rows(MOVE_BYTES));
+    (1..=3).for_each(|id| cluster.options_mut(id).move_rows_after(MOVE_BYTES));
     cluster.log_also("durahub_cluster::raft::log_storage=debug");
     cluster
 }
@@ -110,6 +106,24 @@ fn compact(server: &TestServer, node: u64) {
     assert_succeeded(&durahub(server, &["cluster", "compact", &node.to_string()]));
 }
 
+/// Runs the orders while a node is down, and until the others have purged the entries that it lacks.
+async fn get_orders_by_snapshot(cluster: &mut Cluster, id: u64) {
+    cluster.terminate(id).await;
+    let others = cluster.running();
+    run_orders(&cluster.client(others[0])).await;
+    let status = cluster.status(others[0]).await;
+    let applied = status.groups[1].replicas.iter().filter_map(|it| it.applied_index).min();
+    for other in others {
+        let has_purged = async || {
+            compact(cluster.node(other), other);
+            cluster.purged_index(other, 1) >= applied
+        };
+        until_time(CLUSTER_LIMIT, "the log is purged", has_purged).await;
+    }
+    cluster.restart(id).await;
+    until_time(CLUSTER_LIMIT, "the node has a snapshot", async || cluster.snapshots(id) > 0).await;
+}
+
 fn cold_files(data: &Path) -> Vec<PathBuf> {
     let children = |directory: PathBuf| directory.read_dir().into_iter().flatten();
     let groups = children(data.join("cold")).map(|group| group.unwrap().path());
@@ -124,6 +138,16 @@ fn files_with_input(data: &Path, id: &str) -> Vec<(PathBuf, usize)> {
         Some((path, position))
     };
     cold_files(data).into_iter().filter_map(find).collect()
+}
+
+fn has_cold_orders(cluster: &Cluster, id: u64) -> bool {
+    !files_with_input(&cluster.data(id), "order-0").is_empty()
+}
+
+fn wait_reasons(cluster: &Cluster) -> Vec<String> {
+    let output = cluster.run_command(1, &["status"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().filter_map(|line| line.strip_prefix("WAITING: ")).map(str::to_owned).collect()
 }
 
 fn format_of(data: &Path) -> u64 {

@@ -1,8 +1,7 @@
 //! Changes instances at random, and kills nodes during their moves and merges. The test keeps the expected instances in a map.
 //!
-//! At each restart, the test turns `storage.cold_rows` on or off at random. After each round, it compares lists, searches and
-//! histories with the map. At the end, it restores a backup and compares again. `TEST_SEEDS` repeats the changes of an
-//! earlier run, and `DURAHUB_MODEL_ROUNDS` sets the number of rounds.
+//! After each round, it compares lists, searches and histories with the map. At the end, it restores a backup and compares
+//! again. `TEST_SEEDS` repeats the changes of an earlier run, and `DURAHUB_MODEL_ROUNDS` sets the number of rounds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +11,6 @@ use fastrand::Rng;
 use harness::actions::{continue_as_new, fail, failure};
 use harness::history;
 use harness::rest::Request;
-use harness::wait::until_time;
 use tonic::{Code, Status};
 
 use super::*;
@@ -229,11 +227,6 @@ async fn kill_and_restart(cluster: &mut Cluster, id: u64, random: &mut Rng) -> b
     tokio::time::sleep(Duration::from_millis(random.choice([0, 0, 10, 50, 200]).unwrap())).await;
     cluster.kill9(id);
     let has_hit_move = is_moving();
-    let options = cluster.options_mut(id);
-    *options = without_setting(options.clone());
-    if random.u8(0..4) > 0 {
-        options.use_cold_rows(MOVE_BYTES);
-    }
     cluster.restart(id).await;
     has_hit_move
 }
@@ -245,7 +238,7 @@ async fn check(members: u64) {
     let options = ClusterOptions { members, partitions: 2, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
     cluster.add_args(&["--redelivery-grace=1s"]);
-    (1..=members).for_each(|id| cluster.options_mut(id).use_cold_rows(MOVE_BYTES));
+    (1..=members).for_each(|id| cluster.options_mut(id).move_rows_after(MOVE_BYTES));
     cluster.start_nodes(1..=members).await;
     let clients: Vec<_> = (1..=members).map(|id| cluster.client(id)).collect();
     let run_worker = |client| program().run(client, WorkerOptions::default());
@@ -269,9 +262,7 @@ async fn check(members: u64) {
 
     let backups = cluster.data(1).with_file_name("backups").display().to_string();
     assert_succeeded(&durahub(cluster.node(1), &["backup", "--to", &backups]));
-    for (options, partitions) in
-        [(single_node(5), Some(5)), (without_setting(single_node(2)), None)]
-    {
+    for (options, partitions) in [(single_node(5), Some(5)), (single_node(2), None)] {
         let mut restored = restore(&backups, options, partitions);
         restored.restart().await;
         compare(&restored, &model).await;

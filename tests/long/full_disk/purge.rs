@@ -75,7 +75,8 @@ async fn node_starts_and_purges_on_a_disk_without_a_free_byte() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_starts_although_its_first_write_needs_a_compaction() {
     let mut nodes = Nodes::prepare_partitions(1, 256, 8).await;
-    nodes.cluster.options_mut(1).use_cold_rows(32 << 20);
+    // The rows of a shard are then enough for a move, but too few for the move of a busy node.
+    nodes.cluster.options_mut(1).move_rows_after(8 << 20);
     nodes.cluster.start_nodes(1..=1).await;
     let mut ids = nodes.start_instances(40).await;
     assert!(nodes.cluster.run_command(1, &["compact", "1"]).status.success());
@@ -93,7 +94,6 @@ async fn node_starts_although_its_first_write_needs_a_compaction() {
 async fn purge_of_cold_rows_returns_their_space_on_a_disk_that_a_backlog_has_filled() {
     const COLD_BYTES: &str = "durahub_store_cold_bytes";
     let mut nodes = Nodes::prepare_partitions(1, 1024, 1).await;
-    nodes.cluster.options_mut(1).use_cold_rows(32 << 20);
     nodes.cluster.start_nodes(1..=1).await;
     let (server, client) = (nodes.cluster.node(1), nodes.cluster.node(1).client_in("tenth"));
     let program = Program::new().orchestrator("End", |_| vec![complete(1, "")]);

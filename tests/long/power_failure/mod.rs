@@ -39,7 +39,7 @@ const COLD_FAILURES: [(&str, &str); 6] = [
 struct Scenario<'a> {
     /// The end of all ids.
     suffix: &'a str,
-    /// The growth after which rows move to cold files, if they do. The failures then also lose unsynced names.
+    /// A small growth after which rows move to cold files. The failures then aim at the moves, and also lose unsynced names.
     move_bytes: Option<u64>,
 }
 
@@ -108,17 +108,17 @@ fn lose_unsynced_names(data: &Path, names: &Path) {
 }
 
 async fn check_directory(library: &Path, seed: u64, scenario: Scenario<'_>) -> TestServer {
-    let (has_cold_rows, mut random) =
+    let (has_early_moves, mut random) =
         (scenario.move_bytes.is_some(), fastrand::Rng::with_seed(seed));
     let args = vec!["--partitions=2".to_owned(), "--max-instance-id-length=1000".to_owned()];
     let mut plain = ServerOptions { args, ..Default::default() };
     if let Some(move_bytes) = scenario.move_bytes {
-        plain.use_cold_rows(move_bytes);
+        plain.move_rows_after(move_bytes);
     }
     let mut server = TestServer::start_with(plain.clone()).await;
     let (data, mut acknowledged) = (server.data_dir(), Vec::new());
     let (armed, names) = (data.with_file_name("armed"), data.with_file_name("names"));
-    let failures = if has_cold_rows { COLD_FAILURES } else { FAILURES };
+    let failures = if has_early_moves { COLD_FAILURES } else { FAILURES };
     for (round, (moment, loss)) in failures.into_iter().enumerate() {
         let count = match moment {
             "reuse" => random.u32(1..12),
@@ -134,7 +134,7 @@ async fn check_directory(library: &Path, seed: u64, scenario: Scenario<'_>) -> T
         ];
         let mut options = plain.clone();
         options.env.extend(env.map(|(name, value)| (name.to_owned(), value)));
-        if has_cold_rows {
+        if has_early_moves {
             std::fs::create_dir(&names).unwrap();
             options.env.push(("POWER_NAMES".to_owned(), names.display().to_string()));
         }
@@ -151,7 +151,7 @@ async fn check_directory(library: &Path, seed: u64, scenario: Scenario<'_>) -> T
         std::fs::write(&armed, "").unwrap();
         acknowledged.extend(load_until_the_power_fails(&mut server, round, scenario).await);
         std::fs::remove_file(&armed).unwrap();
-        if has_cold_rows {
+        if has_early_moves {
             lose_unsynced_names(&data, &names);
         }
     }

@@ -369,7 +369,9 @@ async fn write_files() {
     }
     let has_cold_rows = name.ends_with("cold");
     if has_cold_rows {
-        server.options_mut().use_cold_rows(4 << 10);
+        // Releases before 0.1.4 need the setting.
+        server.options_mut().env.push(("DURAHUB_STORAGE_COLD_ROWS".into(), "true".into()));
+        server.options_mut().move_rows_after(4 << 10);
     }
     server.restart().await;
     if is_continuous {

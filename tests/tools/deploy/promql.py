@@ -144,7 +144,7 @@ def alert_for_damaged_rows_outlasts_their_repair():
     alerts.expect(rules, [alerts.node("engine", 0), damaged], {9: [], 10: fired, 60: fired, 75: []})
 
 
-def alert_fires_for_moves_that_keep_failing_or_wait():
+def alert_fires_for_moves_that_keep_failing_and_not_during_an_upgrade():
     rules = yaml.safe_load((deploy / "prometheus/rules.yaml").read_text())
     labels = '{namespace="work", job="engine", instance="engine-0"}'
     never, once, always, stuck = "0x180", "0x9 1x170", "0+0.2x180", [("DurahubMovesStuck", "engine")]
@@ -152,7 +152,7 @@ def alert_fires_for_moves_that_keep_failing_or_wait():
         (once, once, "1x20 0x159", []),
         (always, never, never, stuck),
         (never, always, never, stuck),
-        (never, never, "1x180", stuck),
+        (never, never, "1x180", []),
     ]:
         values = {"failed_moves_total": moves, "failed_merges_total": merges, "moves_waiting": waiting}
         series = [{"series": f"durahub_store_{name}{labels}", "values": it} for name, it in values.items()]
@@ -231,7 +231,7 @@ scaler()
 alerts_fire_for_nodes_that_are_gone()
 alert_fires_before_the_data_outgrows_the_memory()
 alert_for_damaged_rows_outlasts_their_repair()
-alert_fires_for_moves_that_keep_failing_or_wait()
+alert_fires_for_moves_that_keep_failing_and_not_during_an_upgrade()
 alert_fires_for_an_outage_and_not_for_retries()
 alert_fires_for_one_activity_that_keeps_failing()
 alerts_for_long_retries_and_compensations_outlast_a_new_leader()

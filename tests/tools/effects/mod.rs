@@ -62,10 +62,10 @@ async fn run_script(
     let mut cluster = None;
     let server;
     let nodes = if std::env::var("EFFECT_NODES").is_ok_and(|count| count == "3") {
-        let cluster = &*cluster.insert(Cluster::start().await);
+        let cluster = &*cluster.insert(Cluster::start_with_early_moves().await);
         (1..=3).map(|id| cluster.node(id)).collect()
     } else {
-        server = TestServer::start().await;
+        server = TestServer::start_with_early_moves().await;
         vec![&server]
     };
     let has_kills = KINDS_WITH_KILLS.contains(&kind) && nodes.len() > 1;

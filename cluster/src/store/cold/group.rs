@@ -81,12 +81,12 @@ impl ColdGroup {
 
     /// Whether the group has cold rows, or can get some.
     pub(crate) fn is_in_use(&self) -> bool {
-        !self.shared.moved_tables().is_empty() || !self.rows.read().tables.is_empty()
+        !self.shared.moved_tables().is_empty() || self.has_rows()
     }
 
-    /// Like [`ColdGroup::is_in_use`], but already before all nodes know the format.
-    pub(crate) fn is_wanted(&self) -> bool {
-        !self.shared.options.tables.is_empty() || self.is_in_use()
+    /// Whether the group has cold rows, or tombstones for them.
+    pub(crate) fn has_rows(&self) -> bool {
+        !self.rows.read().tables.is_empty()
     }
 
     /// Whether a stored key would move.
@@ -127,7 +127,7 @@ impl ColdGroup {
 
     /// Whether the group has ever had a cold file. Either the directory or the manifest can be lost.
     pub(crate) fn has_had_files(&self) -> bool {
-        self.directory.exists() || !self.rows().tables.is_empty() || self.damage.lock().is_some()
+        self.directory.exists() || self.has_rows() || self.damage.lock().is_some()
     }
 
     /// Waits until no other change runs.

@@ -65,7 +65,7 @@ pub(crate) type MakeRoom<'a> = &'a dyn Fn(u64) -> io::Result<()>;
 /// Says which rows move, and when.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ColdOptions {
-    /// The first bytes of the keys that move. If there are none, only deletions reach the existing files.
+    /// The first bytes of the keys that move.
     pub(crate) tables: &'static [u8],
     /// Growth of a database after which its rows move. The sizes of files and blocks follow from it.
     pub(crate) move_bytes: u64,
@@ -104,7 +104,7 @@ struct Shared {
     cache: Arc<FileCache>,
     /// Memory for the loaded rows of one group.
     load_bytes: u64,
-    /// False while an older version may still have to open the data directory.
+    /// False while a rollback must find all rows in the database.
     may_move: AtomicBool,
     is_closed: AtomicBool,
 }
@@ -176,13 +176,6 @@ impl Shared {
     fn moves(&self, key: &[u8]) -> bool {
         table_of(key).is_some_and(|table| self.moved_tables().contains(&table))
     }
-}
-
-/// Whether one of the groups `0..groups` has a file in the cold directory. The directory of a group outlives its last file.
-pub(crate) fn has_files(directory: &Path, groups: u32) -> bool {
-    let mut directories =
-        (1..groups).flat_map(|group| directory.join(group.to_string()).read_dir());
-    directories.any(|mut files| files.next().is_some())
 }
 
 /// The table of a row or of a chunk, by its stored key.

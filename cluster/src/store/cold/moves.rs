@@ -37,7 +37,7 @@ impl ColdGroup {
     /// Begins a move that takes no rows, and so needs no new database. It ends with [`Move::commit`]. Returns `None` if it
     /// could change nothing.
     pub(crate) fn begin_deletions<'a>(&'a self, make_room: MakeRoom<'a>) -> Option<Move<'a>> {
-        let moving = Move { tables: &[], ..self.begin_move(make_room) };
+        let moving = self.begin_move(make_room).without_rows();
         (moving.is_active && !moving.old.runs.is_empty()).then_some(moving)
     }
 
@@ -71,6 +71,11 @@ impl ColdGroup {
 }
 
 impl Move<'_> {
+    /// Leaves all rows in the database. The cold rows that they hide still die.
+    pub(crate) fn without_rows(self) -> Self {
+        Self { tables: &[], ..self }
+    }
+
     /// Receives each entry of the old database in key order. Returns true if the new database must omit it.
     pub(crate) fn take(&mut self, key: &[u8], value: &[u8]) -> io::Result<bool> {
         let moves = table_of(key).is_some_and(|table| self.tables.contains(&table));

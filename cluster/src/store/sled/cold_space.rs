@@ -12,6 +12,10 @@ use crate::store::space::{DiskSpace as _, RowTotals, Urgency};
 
 /// Each run slows down the reads. Above this number, moves wait for merges.
 const MAX_RUNS: usize = 16;
+/// A database needs memory for what it has received since its last move. While memory is tight, rows move this many times as often.
+const TIGHT_MEMORY_DIVISOR: u64 = 8;
+/// A shard gets its first cold files when its rows have this fraction of the size of a move. So a small database has no further files.
+const SMALL_SHARD_DIVISOR: u64 = 8;
 
 /// What [`SledEngine::merge_cold_files`] has done.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +64,9 @@ impl SledEngine {
 
     /// Whether moves and merges should leave half of the time to calls.
     pub(super) fn should_pause(&self, urgency: Urgency) -> bool {
-        matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late()
+        matches!(urgency, Urgency::Busy | Urgency::Idle)
+            && !self.space.is_memory_tight()
+            && !self.are_moves_late()
     }
 
     /// Whether rows arrive faster than moves with pauses take them away. The database would then grow, and with it the time of
@@ -93,8 +99,12 @@ impl SledEngine {
     /// Compacts the shard of a group at once.
     #[cfg(test)]
     pub(crate) fn move_rows(&self, group: u32) -> io::Result<()> {
-        let options =
-            super::compaction::CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
+        let options = super::compaction::CopyOptions {
+            max_bytes: u64::MAX,
+            is_slow: false,
+            moves_rows: true,
+            dropped: None,
+        };
         self.compact_shard(&mut self.directories.lock(), KeySpace::State(group).shard(), options)?
     }
 
@@ -107,10 +117,14 @@ impl SledEngine {
         self.cold.groups().iter().any(ColdGroup::can_free_space)
     }
 
-    /// Returns [`Usage::move_bytes`](super::usage::Usage::move_bytes).
-    pub(super) fn move_bytes_of(&self, shard: usize) -> Option<u64> {
+    /// Returns [`Usage::move_bytes`](super::usage::Usage::move_bytes) for a shard with these rows.
+    pub(super) fn move_bytes_of(&self, shard: usize, rows: RowTotals) -> Option<u64> {
+        let divisor = if self.space.is_memory_tight() { TIGHT_MEMORY_DIVISOR } else { 1 };
+        let move_bytes = self.cold.options().move_bytes / divisor;
+        let is_small = rows.bytes < move_bytes / SMALL_SHARD_DIVISOR;
+        let moves = |group: &ColdGroup| group.has_rows() || (group.is_in_use() && !is_small);
         let mut groups = self.shards[shard].spaces.iter().filter_map(|it| self.cold.group(*it));
-        groups.any(ColdGroup::is_in_use).then_some(self.cold.options().move_bytes)
+        groups.any(moves).then_some(move_bytes)
     }
 
     pub(super) fn has_cold_damage(&self, shard: usize) -> bool {

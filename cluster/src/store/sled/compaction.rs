@@ -45,6 +45,8 @@ pub(super) struct CopyOptions {
     pub(super) max_bytes: u64,
     /// If true, the compaction sleeps half of the time, so that other work can continue.
     pub(super) is_slow: bool,
+    /// If false, no row goes to the cold files.
+    pub(super) moves_rows: bool,
     /// The copy omits these rows.
     pub(super) dropped: Option<KeySpace>,
 }
@@ -137,8 +139,10 @@ impl SledEngine {
         self.reserve.lend(0)?;
         let directory = directories.begin(number)?;
         let new = shard.open_database(&directory)?;
-        let begin_move =
-            |space: &KeySpace| Some((*space, self.cold.group(*space)?.begin_move(make_room)));
+        let begin_move = |space: &KeySpace| {
+            let moving = self.cold.group(*space)?.begin_move(make_room);
+            Some((*space, if options.moves_rows { moving } else { moving.without_rows() }))
+        };
         let moves = shard.spaces.iter().filter_map(begin_move).collect();
         *shard.changed.lock() = Some(BTreeSet::new());
         // Writes that began earlier may not be recorded. The write lock waits until they have ended.

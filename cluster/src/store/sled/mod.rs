@@ -48,7 +48,7 @@ pub(crate) use self::directories::{LOG_ENDS, STARTS, missing_file};
 pub(crate) use self::shared::{MissingSpace, SharedDatabase};
 use self::space::SpaceState;
 use self::table::Table;
-use super::cold::{self, COLD_DIRECTORY, ColdTier};
+use super::cold::{COLD_DIRECTORY, ColdTier};
 use super::disk::{DATABASE_DIRECTORY, DatabaseOptions};
 use super::reserve::Reserve;
 use super::slow_reads::lock_for_reading;
@@ -82,13 +82,6 @@ fn spaces_of(shard: usize, groups: u32) -> Vec<KeySpace> {
     all.filter(|space| space.shard() == shard).collect()
 }
 
-/// The part of the cache that the databases get. The rest is for cold files.
-fn database_cache_bytes(data: &Path, options: DatabaseOptions) -> u64 {
-    let has_cold_rows = !options.cold.tables.is_empty()
-        || cold::has_files(&data.join(COLD_DIRECTORY), options.groups);
-    options.cache_bytes / if has_cold_rows { 2 } else { 1 }
-}
-
 impl SledEngine {
     /// Opens or creates the databases in a data directory.
     pub(crate) fn open(data: &Path, options: DatabaseOptions) -> io::Result<Self> {
@@ -97,7 +90,8 @@ impl SledEngine {
             return Err(io::Error::other("the shared database must be split first"));
         }
         let (groups, cold_directory) = (options.groups, data.join(COLD_DIRECTORY));
-        let cache_bytes = database_cache_bytes(data, options);
+        // The databases and the cold files get half of the cache each.
+        let cache_bytes = options.cache_bytes / 2;
         let count = shard_count(groups);
         let open_shard = |number: usize| {
             // The metadata group has few rows.
@@ -119,8 +113,7 @@ impl SledEngine {
             std::iter::once(Ok(first)).chain(opened).collect::<io::Result<Vec<_>>>()
         })?;
         let databases = (1..groups).map(|group| directories.current(shard_of(group))).collect();
-        let cold =
-            ColdTier::open(&cold_directory, databases, options.cold, options.cache_bytes / 2)?;
+        let cold = ColdTier::open(&cold_directory, databases, options.cold, cache_bytes)?;
         directories.remove_unused()?;
         Ok(Self {
             shards,

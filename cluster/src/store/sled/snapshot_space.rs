@@ -77,8 +77,8 @@ impl SnapshotSpace for SledEngine {
         if is_ample || self.has_no_rows(group) {
             return Ok(());
         }
-        let dropped = Some(KeySpace::State(group));
-        let options = CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped };
+        let (moves_rows, dropped) = (usage.move_bytes.is_some(), Some(KeySpace::State(group)));
+        let options = CopyOptions { max_bytes: u64::MAX, is_slow: false, moves_rows, dropped };
         match self.compact_shard(&mut self.directories.lock(), shard, options)? {
             Ok(()) => {
                 let (groups, histories) = &mut *self.space.rows.lock();

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -38,6 +38,7 @@ pub(super) struct SpaceState {
     writes: Mutex<Arc<()>>,
     /// The failed copies of each shard.
     pub(super) backoffs: Mutex<Vec<Backoff>>,
+    is_memory_tight: AtomicBool,
 }
 
 impl SpaceState {
@@ -51,7 +52,12 @@ impl SpaceState {
             spare_floor: AtomicU64::new(u64::MAX),
             writes: Mutex::default(),
             backoffs: Mutex::new(vec![Backoff::default(); shard_count(groups)]),
+            is_memory_tight: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn is_memory_tight(&self) -> bool {
+        self.is_memory_tight.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_waiting(&self, shard: usize) -> bool {
@@ -72,11 +78,11 @@ impl SledEngine {
     /// `None` after the engine was closed.
     pub(super) fn usage(&self, shard: usize) -> Option<Usage> {
         let file_bytes = self.shards[shard].with_database(|it| Ok(it.size())).ok()?;
-        let move_bytes = self.move_bytes_of(shard);
         let (rows, history) = {
             let (groups, histories) = &*self.space.rows.lock();
             (rows_of(shard, groups), histories[shard])
         };
+        let move_bytes = self.move_bytes_of(shard, rows);
         let has_healed = history.was_damaged && !self.has_cold_damage(shard);
         Some(Usage { file_bytes, rows, history, move_bytes, has_healed })
     }
@@ -119,6 +125,10 @@ impl DiskSpace for SledEngine {
         let Some(usage) = self.usage(shard_of(group)) else { return };
         let kept = &mut self.space.rows.lock().1[shard_of(group)].compacted_bytes;
         *kept = (*kept + copy_bytes(rows) - EMPTY_BYTES).min(usage.file_bytes);
+    }
+
+    fn set_memory_tight(&self, is_tight: bool) {
+        self.space.is_memory_tight.store(is_tight, Ordering::Relaxed);
     }
 
     fn sizes(&self) -> StoreSizes {

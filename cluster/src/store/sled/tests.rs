@@ -12,7 +12,7 @@ use crate::wait::{blocking, received, until};
 
 pub(super) const STATE: KeySpace = KeySpace::State(1);
 pub(super) const UNBOUNDED: CopyOptions =
-    CopyOptions { max_bytes: u64::MAX, is_slow: false, dropped: None };
+    CopyOptions { max_bytes: u64::MAX, is_slow: false, moves_rows: true, dropped: None };
 
 pub(super) type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 

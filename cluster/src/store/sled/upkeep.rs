@@ -102,8 +102,8 @@ impl SledEngine {
         let Some(before) = self.usage(shard) else { return Ok(Ok(())) };
         let was_damaged = self.has_cold_damage(shard);
         let max_bytes = before.needed_bytes().max(before.file_bytes).saturating_add(growth_bytes);
-        let (started, options) =
-            (Instant::now(), CopyOptions { max_bytes, is_slow, dropped: None });
+        let (started, moves_rows) = (Instant::now(), before.move_bytes.is_some());
+        let options = CopyOptions { max_bytes, is_slow, moves_rows, dropped: None };
         let compacted = self.with_reserve(|| self.compact_shard(directories, shard, options))?;
         let Some(after) = self.usage(shard) else { return Ok(compacted) };
         // The copy may contain the space of rows that were deleted meanwhile.
@@ -112,7 +112,7 @@ impl SledEngine {
         history.was_damaged = was_damaged;
         match &compacted {
             // A busy node moves rows every few seconds.
-            Ok(()) if before.move_bytes.is_some() => tracing::debug!(
+            Ok(()) if moves_rows => tracing::debug!(
                 shard,
                 before_bytes = before.file_bytes,
                 after_bytes = after.file_bytes,

@@ -20,7 +20,8 @@ pub(super) struct Usage {
     /// Includes the cold rows.
     pub(super) rows: RowTotals,
     pub(super) history: SizeHistory,
-    /// For a shard with cold rows: the growth after which a busy node moves them.
+    /// The growth after which a busy node moves rows to cold files. `None` if all rows stay: in the shard of the metadata, in a small
+    /// shard, and while a rollback is possible.
     pub(super) move_bytes: Option<u64>,
     /// Whether damage has kept the last step from moving anything, and is gone now.
     pub(super) has_healed: bool,

@@ -2,7 +2,7 @@
 //!
 //! sled may write as many bytes for a deletion as it deletes. So one batch deletes only a limited number of chunks.
 //! The other chunks remain as *surplus chunks* until later batches. No read uses them, but the checksum contains them.
-//! A start does not read cold chunks, so a group with cold rows stores a note for each row with surplus chunks.
+//! A start does not read cold chunks, so a group that can have cold rows stores a note for each row with surplus chunks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +13,6 @@ use prost::Message as _;
 
 use super::checksum::{Checksum, RowSum};
 use super::packing::{chunk_count, push_row};
-use crate::store::cold::ColdGroup;
 use crate::store::space::RowTotals;
 use crate::store::{KeySpace, KeyValueEngine, WriteBatch, corrupt, keys};
 
@@ -70,8 +69,7 @@ impl StoredRows {
 
     /// Whether the next batch changes the notes about surplus chunks.
     pub(super) fn has_outdated_notes(&self, engine: &dyn KeyValueEngine) -> bool {
-        let has_notes = !self.noted_surplus.is_empty() || self.cold(engine).is_some();
-        has_notes && self.noted_surplus != self.surplus
+        engine.cold(self.space()).is_some() && self.noted_surplus != self.surplus
     }
 
     /// Adds the change of one row to the next batch. `old` is the value under the key of the row.
@@ -149,7 +147,7 @@ impl StoredRows {
         engine: &dyn KeyValueEngine,
         is_last: bool,
     ) -> io::Result<()> {
-        let Some(cold) = self.cold(engine) else { return Ok(()) };
+        let Some(cold) = engine.cold(self.space()) else { return Ok(()) };
         for (key, value) in self.batch.extract_if(.., |(key, _)| cold.moves(key)) {
             let value = value.unwrap_or_default();
             self.loaded_bytes += LOADED_KEY_BYTES + key.len() + value.len();
@@ -191,10 +189,6 @@ impl StoredRows {
 
     fn space(&self) -> KeySpace {
         KeySpace::State(self.group)
-    }
-
-    fn cold<'a>(&self, engine: &'a dyn KeyValueEngine) -> Option<&'a ColdGroup> {
-        engine.cold(self.space()).filter(|cold| cold.is_wanted())
     }
 
     fn add(&mut self, key: &[u8], value: &[u8]) {

@@ -97,12 +97,10 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory. Turn on storage.cold_rows, set a retention, or add memory."
+          summary: "The stored data of {{ $labels.instance }} needs {{ $value | humanizePercentage }} of its memory. Add memory, or finish a running upgrade."
           runbook: "docs/alerts.md#durahubdataoutgrowsmemory"
       - alert: DurahubMovesStuck
-        expr: |
-          increase(durahub_store_failed_moves_total[30m]) + increase(durahub_store_failed_merges_total[30m]) > 2
-            or durahub_store_moves_waiting > 0
+        expr: increase(durahub_store_failed_moves_total[30m]) + increase(durahub_store_failed_merges_total[30m]) > 2
         for: 30m
         labels: {severity: warning}
         annotations:

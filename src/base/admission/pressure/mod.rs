@@ -142,6 +142,14 @@ impl Pressure {
         self.0.resources.lock()[ResourceKind::Disk as usize].level > Level::Normal
     }
 
+    /// Whether the process uses more than two thirds of its memory budget. The store then has time to free memory before the level
+    /// `Low` begins.
+    #[must_use]
+    pub fn is_memory_tight(&self) -> bool {
+        let memory = self.measurement(ResourceKind::Memory);
+        memory.is_some_and(|(Capacity { free, total }, _)| free < total / 3)
+    }
+
     /// Returns the free bytes that the reserve file must leave on a disk of this size. With them, the level is `Low`. So
     /// the node refuses new work until its reserve is complete, and existing work continues.
     #[must_use]

@@ -86,7 +86,8 @@ impl World {
     /// Starts three empty nodes in a random order. The last one may come after the first backup.
     async fn start(mut random: fastrand::Rng) -> World {
         let bucket = Bucket::start();
-        let cluster = Cluster::prepare(ClusterOptions::default()).await;
+        let cluster =
+            Cluster::prepare(ClusterOptions { early_moves: true, ..Default::default() }).await;
         let machine = Machine::of(&mut Default::default());
         let mut order = [1, 2, 3];
         random.shuffle(&mut order);

@@ -25,6 +25,7 @@ const SPACE: KeySpace = KeySpace::State(1);
 /// The tables `c` and `e` move, and `d` stays in the database.
 const ON: ColdOptions =
     ColdOptions { tables: b"ce", move_bytes: 16 << 10, open_files: super::OPEN_FILES };
+/// No further row moves, as after a rollback to the previous release with its defaults.
 const OFF: ColdOptions = ColdOptions { tables: b"", ..ON };
 
 type Model = BTreeMap<Vec<u8>, Bytes>;
@@ -213,7 +214,7 @@ fn rows_that_are_deleted_during_their_move_stay_deleted() {
 }
 
 #[test]
-fn with_the_setting_off_new_rows_stay_hot_and_deletions_still_move() {
+fn deletions_reach_the_cold_files_although_no_row_moves() {
     let mut replica = Replica::new();
     replica.put('c', 0..300, 100);
     replica.move_rows();
@@ -227,7 +228,7 @@ fn with_the_setting_off_new_rows_stay_hot_and_deletions_still_move() {
 }
 
 #[test]
-fn a_snapshot_goes_to_the_place_that_the_setting_names() {
+fn a_snapshot_goes_to_the_cold_files_if_its_rows_would_move() {
     let mut replica = Replica::new();
     replica.put('c', 0..300, 100);
     replica.move_rows();

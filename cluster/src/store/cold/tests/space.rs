@@ -26,6 +26,31 @@ fn files_stay_close_to_the_live_rows_under_a_steady_retention() {
 }
 
 #[test]
+fn a_shard_moves_its_rows_unless_they_are_few() {
+    let mut replica = Replica::with(ColdOptions { move_bytes: 8 << 20, ..ON });
+    for (numbers, hot_keys) in [(0..900, 900), (900..1100, 0), (1100..1101, 0)] {
+        replica.put('c', numbers, 1000);
+        replica.engine.compact_all().unwrap().unwrap();
+        assert_eq!(replica.hot_keys('c'), hot_keys);
+        assert_eq!(replica.files().is_empty(), hot_keys > 0);
+    }
+    replica.assert_rows();
+}
+
+#[test]
+fn tight_memory_begins_a_move() {
+    let mut replica = Replica::with(ColdOptions { move_bytes: 16 << 20, ..ON });
+    replica.put('c', 0..1500, 2000);
+    replica.engine.sync().unwrap();
+    for (is_tight, hot_keys) in [(false, 1500), (true, 0)] {
+        replica.engine.set_memory_tight(is_tight);
+        replica.engine.compact(Urgency::Busy).unwrap();
+        assert_eq!(replica.hot_keys('c'), hot_keys);
+    }
+    replica.assert_rows();
+}
+
+#[test]
 fn a_merge_of_all_runs_needs_only_the_space_that_it_has_announced() {
     let mut replica = Replica::new();
     for remainder in 0..3 {
