@@ -159,8 +159,9 @@ pub(crate) fn shrunken_row_leaves_no_chunks(fixture: TestEngine) {
 
 pub(crate) fn chunks_of_many_large_rows_are_deleted_in_several_batches(fixture: TestEngine) {
     let (rows, chunks) = (fixture.rows(1), |count: usize| Some(count * VALUE_LIMIT));
+    let all_chunks = vec![keys::ROW_CHUNK]..keys::STATE_END.to_vec();
     let stored_chunks =
-        || fixture.stored_keys(KeySpace::State(1)) - 2 - sizes(&fixture.rows(1)).len();
+        || fixture.engine.keys(KeySpace::State(1), &all_chunks, 5000).unwrap().len();
     rows.write(
         changes(&[(b"a", chunks(2000)), (b"b", chunks(2000)), (b"c", chunks(9))]),
         b"1".to_vec(),
@@ -182,6 +183,7 @@ pub(crate) fn chunks_of_many_large_rows_are_deleted_in_several_batches(fixture: 
         fixture.rows(1).verify(true).unwrap();
     }
     assert_eq!((rows.has_surplus_chunks(), stored_chunks()), (false, 7));
+    assert_eq!(fixture.stored_keys(KeySpace::State(1)), 7 + 2 + 2, "a note has stayed");
     assert_eq!(sizes(&rows), [(b"b".to_vec(), 5 * VALUE_LIMIT), (b"c".to_vec(), 2 * VALUE_LIMIT)]);
     assert_eq!(rows.applied().unwrap().as_deref(), Some(&b"3"[..]));
 }

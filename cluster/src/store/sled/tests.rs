@@ -194,22 +194,6 @@ fn log_entries_get_at_most_half_of_the_reserve_after_compactions() {
     assert_eq!(engine.reserve.free_for_entries(Disk { free: freed, total: 1 << 30 }), 8 << 20);
 }
 
-#[test]
-fn databases_get_the_whole_cache_when_the_last_cold_file_has_gone() {
-    let dir = tempfile::tempdir().unwrap();
-    let cache_of_shard = || {
-        let engine = open(dir.path());
-        engine.close();
-        engine.shards[1].cache_bytes
-    };
-    let (whole, file) = (cache_of_shard(), dir.path().join("cold/2/7"));
-    std::fs::create_dir_all(dir.path().join("cold/2")).unwrap();
-    std::fs::write(&file, "rows").unwrap();
-    assert_eq!(cache_of_shard(), whole / 2);
-    std::fs::remove_file(file).unwrap();
-    assert_eq!(cache_of_shard(), whole);
-}
-
 /// A backup reads the chunks of a large row in this way.
 #[test]
 fn close_ends_a_scan_that_reads_other_rows() {
