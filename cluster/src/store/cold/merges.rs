@@ -104,7 +104,9 @@ impl ColdGroup {
     pub(crate) fn merge_bytes(&self) -> u64 {
         let (rows, full_bytes) = (self.rows(), self.shared.options.file_bytes());
         let passed: u64 = rows.runs.iter().map(|run| run.entry_bytes().min(full_bytes)).sum();
-        (passed + full_bytes).min(rows.live.bytes)
+        // These sizes ignore the compression. The result of a merge compresses about as well as its inputs.
+        let whole_result = rows.live.bytes.min(rows.file_bytes() + rows.file_bytes() / 4);
+        (passed + full_bytes).min(whole_result)
     }
 
     /// Dead bytes that do not justify a merge of all runs.
