@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use durahub_cluster::platform::when_released;
 use object_store::buffered::BufWriter;
 use tokio::io::AsyncWriteExt as _;
 use tokio::task::spawn_blocking;
@@ -31,14 +32,19 @@ pub(crate) struct LargeFile<'a> {
 
 enum Target {
     Bucket(Box<BufWriter>),
-    Directory { path: PathBuf, part: Vec<u8>, exists: bool },
+    /// The file is opened after its first part.
+    Directory {
+        path: PathBuf,
+        part: Vec<u8>,
+        file: Option<Arc<File>>,
+    },
 }
 
 impl<'a> LargeFile<'a> {
     pub(crate) fn create(location: &'a Location, name: &'a str) -> anyhow::Result<Self> {
         let target = match &location.directory {
             Some(directory) => {
-                Target::Directory { path: directory.join(name), part: Vec::new(), exists: false }
+                Target::Directory { path: directory.join(name), part: Vec::new(), file: None }
             }
             None => {
                 let (store, path) = (Arc::clone(&location.store), location.file(name));
@@ -77,19 +83,18 @@ impl<'a> LargeFile<'a> {
     async fn store_buffer(&mut self) -> anyhow::Result<()> {
         let stored = match &mut self.target {
             Target::Bucket(upload) => upload.shutdown().await,
-            // The location also makes the name and its directories durable.
-            Target::Directory { part, exists: exists @ false, .. } => {
-                *exists = true;
-                return self.location.write(self.name, std::mem::take(part)).await;
+            Target::Directory { path, part, file: file @ None } => {
+                // The location also makes the name and its directories durable.
+                self.location.write(self.name, std::mem::take(part)).await?;
+                let path = path.clone();
+                let open =
+                    move || when_released(&path, || File::options().append(true).open(&path));
+                spawn_blocking(open).await?.map(|opened| *file = Some(Arc::new(opened)))
             }
-            Target::Directory { path, part, .. } => {
-                let (path, part) = (path.clone(), std::mem::take(part));
-                let append = move || {
-                    let mut file = File::options().append(true).open(path)?;
-                    file.write_all(&part)?;
-                    file.sync_all()
-                };
-                spawn_blocking(append).await?
+            Target::Directory { part, file: Some(file), .. } => {
+                let (file, part) = (Arc::clone(file), std::mem::take(part));
+                spawn_blocking(move || (&*file).write_all(&part).and_then(|()| file.sync_all()))
+                    .await?
             }
         };
         stored.map_err(flatten).with_context(|| self.cannot_write())

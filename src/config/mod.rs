@@ -201,7 +201,7 @@ impl Config {
         let (mut old, mut new) = (self.clone(), newer.clone());
         let pairs = old.settings().into_iter().zip(new.settings());
         let changed = pairs.filter(|(old, new)| !old.reload && old.value != new.value);
-        changed.map(|(setting, _)| setting.key).collect()
+        changed.map(|(setting, _)| setting.key).filter(|key| key != IGNORED_SETTING).collect()
     }
 
     /// Returns the settings that differ from their defaults, as a TOML file without comments.

@@ -44,7 +44,9 @@ fn the_setting_for_cold_rows_only_causes_a_warning() {
         Case { variables: &[("DURAHUB_STORAGE_COLD_ROWS", "true")], ..Case::default() },
         Case { flags: &["--storage-cold-rows"], ..Case::default() },
     ] {
-        let [warning] = load(&case).unwrap().warnings.try_into().unwrap();
+        let config = load(&case).unwrap();
+        assert_eq!(config.restart_required(&Config::default()), [""; 0]);
+        let [warning] = config.warnings.try_into().unwrap();
         assert!(warning.starts_with("storage.cold_rows") && warning.contains("has no effect"));
     }
 }

@@ -68,8 +68,8 @@ pub(super) async fn watch_memory(
             None => health.pass(STORAGE),
             Some(budget) => {
                 let warning = format!(
-                    "the stored data needs about {} of {} MiB (memory_budget), and each sleeping instance and waiting \
-                     work item adds to that; give the node more memory; see docs/alerts.md#durahubdataoutgrowsmemory",
+                    "the stored data needs about {} of {} MiB (memory_budget); give the node more memory, or finish a \
+                     running upgrade; see docs/alerts.md#durahubdataoutgrowsmemory",
                     needed >> 20,
                     budget >> 20
                 );

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 
 use super::identity::{
-    COLD_FORMAT, FORMAT, IDENTITY, Record, SHARDS_FORMAT, read_record, write_record,
+    COLD_FORMAT, IDENTITY, MOVES_FORMAT, Record, SHARDS_FORMAT, read_record, write_record,
 };
 pub use super::identity::{NodeIdentity, has_node};
 use crate::error::StartError;
@@ -136,7 +136,7 @@ impl DataDir {
     /// until the format rules it out. A node that is new, or that has moved rows before, has the directory `cold`, and does not wait.
     pub(crate) fn may_move_rows(&self) -> bool {
         let format = self.identity().format;
-        format == FORMAT || (format >= COLD_FORMAT && self.path.join(COLD_DIRECTORY).exists())
+        format >= MOVES_FORMAT || (format >= COLD_FORMAT && self.path.join(COLD_DIRECTORY).exists())
     }
 
     /// Keeps out the versions that would go on with a shared database. A log in this database must still be copied.

@@ -23,6 +23,9 @@ pub(crate) const FORMAT: u32 = 10;
 /// so that it can still be rolled back.
 pub(super) const BASELINE_FORMAT: u32 = 9;
 
+/// First format in which each node moves its rows to cold files.
+pub(super) const MOVES_FORMAT: u32 = 10;
+
 /// First format that may have cold files.
 pub(super) const COLD_FORMAT: u32 = 8;
 

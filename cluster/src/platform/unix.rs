@@ -69,7 +69,10 @@ pub(crate) fn try_lock(file: &File) -> Result<(), TryLockError> {
 }
 
 /// On Unix, a program that reads a file cannot keep others from changing it.
-pub(crate) fn when_released<T>(
+///
+/// # Errors
+/// If the operation fails.
+pub fn when_released<T>(
     _path: &Path,
     mut operation: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {

@@ -119,10 +119,10 @@ pub(crate) fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
 }
 
 /// Runs an operation that opens or resizes a file, as soon as other programs allow it.
-pub(crate) fn when_released<T>(
-    path: &Path,
-    operation: impl FnMut() -> io::Result<T>,
-) -> io::Result<T> {
+///
+/// # Errors
+/// If the operation fails for another reason, or the file stays in use for a minute.
+pub fn when_released<T>(path: &Path, operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     wait_for_release(path, CONTENT_IN_USE, RELEASE_TIMEOUT, operation)
 }
 

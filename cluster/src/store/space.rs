@@ -81,7 +81,7 @@ pub(crate) trait DiskSpace: SnapshotSpace + Send + Sync {
     /// Informs the engine about the rows that a start has found in the database, and that no move would take.
     fn add_staying_rows(&self, group: u32, rows: RowTotals);
 
-    /// While memory is tight, rows move to the cold files sooner, and without pauses.
+    /// While memory is tight, rows move to the cold files sooner.
     fn set_memory_tight(&self, is_tight: bool);
 
     fn sizes(&self) -> StoreSizes;

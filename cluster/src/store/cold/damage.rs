@@ -124,6 +124,9 @@ impl ColdGroup {
         }
         let old = self.rows();
         if let Some(rows) = self.readable_rows(&old)? {
+            // Only this manifest says where a missing file belongs, should it turn up. Its copy stays until the commit.
+            let [manifest, _copy] = manifest::paths(&change.database, self.number);
+            lost.keep([manifest])?;
             change.commit(rows)?;
             // Otherwise they would be deleted with `old`.
             old.files().for_each(|file| file.set_listed(true));

@@ -138,12 +138,14 @@ impl ColdFile {
         if end_crc != self.record.end_crc {
             return Err(damaged("its end has changed"));
         }
-        let (blocks, open_files) = (Arc::clone(&cache.blocks), Some(Arc::clone(&cache.open_files)));
         // The library only keeps this checksum for its tree.
         let checksum = lsm_tree::Checksum::from_raw(0);
         let tree = u64::from(*group);
-        Table::recover(path.clone(), checksum, 0, tree, blocks, open_files, false, false)
-            .map_err(to_io)
+        platform::when_released(path, || {
+            let (blocks, open_files) = (cache.blocks.clone(), Some(cache.open_files.clone()));
+            Table::recover(path.clone(), checksum, 0, tree, blocks, open_files, false, false)
+                .map_err(to_io)
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -165,8 +167,11 @@ impl ColdFile {
 
     /// Returns the value of a key, which is empty for a tombstone.
     pub(super) fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        let found = self.table()?.get(key, SeqNo::MAX, BloomFilter::get_hash(key));
-        Ok(found.map_err(|error| self.note(to_io(error)))?.map(|entry| entry.value))
+        let (table, hash) = (self.table()?, BloomFilter::get_hash(key));
+        // The library opens the file again if it has closed it for another one.
+        let read = || table.get(key, SeqNo::MAX, hash).map_err(to_io);
+        let found = platform::when_released(self.path(), read);
+        Ok(found.map_err(|error| self.note(error))?.map(|entry| entry.value))
     }
 
     /// Returns the entries from the key `from` to the key before `to`.
@@ -199,7 +204,7 @@ impl ColdFile {
 
     fn compare_with_record(&self, table: &Table) -> io::Result<()> {
         let mut hasher = ChecksummedWriter::new(io::sink());
-        let mut bytes = io::BufReader::with_capacity(256 << 10, File::open(self.path())?);
+        let mut bytes = io::BufReader::with_capacity(256 << 10, open_for_reading(self.path())?);
         io::copy(&mut bytes, &mut hasher)?;
         if hasher.checksum().into_u128() as u64 != self.record.hash {
             return Err(damaged("its bytes have changed"));
@@ -245,7 +250,11 @@ impl ColdFile {
         if !is_unreadable && !matches!(error.kind(), InvalidData | NotFound | UnexpectedEof) {
             return error;
         }
-        let describe = || format!("the file {} is damaged ({error})", self.path().display());
+        let path = self.path().display();
+        let describe = || match error.kind() {
+            NotFound => format!("the file {path} is missing (put it back if you have it)"),
+            _ => format!("the file {path} is damaged ({error})"),
+        };
         damaged(self.damage.lock().get_or_insert_with(describe).clone())
     }
 }
@@ -307,9 +316,13 @@ impl FileWriter {
     }
 }
 
+fn open_for_reading(path: &Path) -> io::Result<File> {
+    platform::when_released(path, || File::open(path))
+}
+
 /// Returns the size of a file, and the CRC-32 of its end.
 fn read_end(path: &Path) -> io::Result<(u64, u32)> {
-    let file = File::open(path)?;
+    let file = open_for_reading(path)?;
     let file_bytes = file.metadata()?.len();
     let mut end = vec![0; END_BYTES.min(file_bytes) as usize];
     file.read_exact_at(&mut end, file_bytes.saturating_sub(END_BYTES))?;

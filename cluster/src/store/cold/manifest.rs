@@ -68,7 +68,7 @@ pub(super) fn read(
 fn read_either(directory: &Path, group: u32) -> io::Result<Option<Manifest>> {
     let mut broken = None;
     for path in paths(directory, group) {
-        match fs::read(&path).map(|bytes| decode(&bytes)) {
+        match platform::when_released(&path, || fs::read(&path)).map(|bytes| decode(&bytes)) {
             Ok(Some(manifest)) => return Ok(Some(manifest)),
             Ok(None) => broken = broken.or(Some(path)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -151,7 +151,7 @@ impl ColdTier {
         self.shared.options
     }
 
-    /// Lets rows move. The format of the data directory must keep older versions out.
+    /// Lets rows move. The format of the data directory must keep out the versions that know no cold files.
     pub(crate) fn allow_moves(&self) {
         self.shared.may_move.store(true, Ordering::SeqCst);
     }

@@ -64,9 +64,7 @@ impl SledEngine {
 
     /// Whether moves and merges should leave half of the time to calls.
     pub(super) fn should_pause(&self, urgency: Urgency) -> bool {
-        matches!(urgency, Urgency::Busy | Urgency::Idle)
-            && !self.space.is_memory_tight()
-            && !self.are_moves_late()
+        matches!(urgency, Urgency::Busy | Urgency::Idle) && !self.are_moves_late()
     }
 
     /// Whether rows arrive faster than moves with pauses take them away. The database would then grow, and with it the time of

@@ -117,7 +117,7 @@ fn a_start_refuses_a_missing_a_shortened_and_an_exchanged_file() {
     let mut exchanged = other;
     exchanged.resize(intact.len(), 0);
     for (content, expected) in [
-        (None, "is damaged"),
+        (None, "is missing (put it back"),
         (Some(&intact[..5000]), "it has 5000 bytes instead of"),
         (Some(&exchanged[..]), "its end has changed"),
     ] {
@@ -211,7 +211,9 @@ fn the_last_resort_drops_only_the_damaged_blocks_and_the_rows_that_need_them() {
     // All blocks with rows are still there.
     fs::write(&files[2], &fs::read(&files[2]).unwrap()[..fs::read(&files[2]).unwrap().len() - 20])
         .unwrap();
-    let damaged = contents(&[&files[1], &files[2], files.last().unwrap()].map(PathBuf::clone));
+    let [manifest, _] = manifests(&replica);
+    let damaged =
+        contents(&[&files[1], &files[2], files.last().unwrap(), &manifest].map(PathBuf::clone));
     let mut replica = replica.reopen(ON);
     replica.rows.verify(false).unwrap();
     assert!(lost(&replica, 1) == damaged);
