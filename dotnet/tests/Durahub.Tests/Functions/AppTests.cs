@@ -37,7 +37,8 @@ public abstract class AppTests(AppTests.Run run)
         {
             if ((string?)difference!["scenario"] == scenario)
             {
-                expected[(string)difference["note"]!] = difference["durahub"]?.DeepClone();
+                JsonNode? ofLastRelease = Setup.Durahub == Setup.PreviousDurahub ? difference["lastRelease"] : null;
+                expected[(string)difference["note"]!] = (ofLastRelease ?? difference["durahub"])?.DeepClone();
             }
         }
 

@@ -32,9 +32,10 @@ public sealed class Python2RuleTests
     }
 
     [Theory]
-    [InlineData("python2", HttpActivity)]
-    [InlineData("python", "*")]
-    public async Task A_request_outlasts_an_outage_under_this_rule(string app, string rule)
+    [InlineData("python2", HttpActivity, "Completed", 1)]
+    [InlineData("python", "BuiltIn::HttpActivity", "Completed", 1)]
+    [InlineData("python", "*", "Failed", 0)]
+    public async Task A_request_outlasts_an_outage_only_under_its_own_rule(string app, string rule, string end, int requests)
     {
         using var payouts = new Payouts();
         await payouts.Node.RunAsync("--ephemeral");
@@ -46,7 +47,7 @@ public sealed class Python2RuleTests
 
         bank.Open();
         string? status = await EndAfterPausesAsync(payouts.Node, host, "order");
-        Assert.Equal(("Completed", 1), (status, bank.Requests));
+        Assert.Equal((end, requests), (status, bank.Requests));
     }
 
     /// <summary>R10.19</summary>
