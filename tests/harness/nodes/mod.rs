@@ -96,6 +96,13 @@ impl Cluster {
         self.wait_until_balanced_within(members as usize, limit).await;
     }
 
+    /// Stops a node, and starts it with another binary. `None` is the one under test.
+    pub async fn restart_with(&mut self, id: u64, program: Option<std::path::PathBuf>) {
+        self.terminate(id).await;
+        self.options_mut(id).program = program;
+        self.restart(id).await;
+    }
+
     /// Starts these nodes at the same time, and waits until they are ready.
     pub async fn start_nodes(&mut self, ids: std::ops::RangeInclusive<u64>) {
         ids.clone().for_each(|id| self.launch(id));

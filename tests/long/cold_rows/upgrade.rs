@@ -17,13 +17,6 @@ async fn start_previous_version(cluster: &mut Cluster) {
     }
 }
 
-/// `None` is the current version.
-async fn restart_with(cluster: &mut Cluster, id: u64, program: Option<PathBuf>) {
-    cluster.terminate(id).await;
-    cluster.options_mut(id).program = program;
-    cluster.restart(id).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
 async fn rows_of_the_previous_version_move_when_the_last_node_is_upgraded() {
@@ -33,7 +26,7 @@ async fn rows_of_the_previous_version_move_when_the_last_node_is_upgraded() {
 
     turn_setting_on(&mut cluster, 2);
     for id in [1, 2] {
-        restart_with(&mut cluster, id, None).await;
+        cluster.restart_with(id, None).await;
         compact(cluster.node(id), id);
         assert_eq!(cold_files(&cluster.data(id)), Vec::<PathBuf>::new(), "node {id}");
         assert_eq!(cluster.node(id).metric(WAITING).await, 1.0);
@@ -44,7 +37,7 @@ async fn rows_of_the_previous_version_move_when_the_last_node_is_upgraded() {
 
     // Node 1 is rolled back, and then all nodes are upgraded.
     for (id, program) in [(1, Some(previous_binary())), (3, None), (1, None)] {
-        restart_with(&mut cluster, id, program).await;
+        cluster.restart_with(id, program).await;
     }
     for id in 1..=3 {
         until_time(CLUSTER_LIMIT, "the rows move", async || has_cold_orders(&cluster, id)).await;
@@ -66,7 +59,7 @@ async fn node_with_cold_files_of_the_previous_version_keeps_moving_rows() {
     };
     until_time(CLUSTER_LIMIT, "the first rows have moved", has_moved).await;
 
-    restart_with(&mut cluster, 1, None).await;
+    cluster.restart_with(1, None).await;
     run_orders(&cluster.client(1)).await;
     assert_node_has_orders(&cluster, 1).await;
     compact(cluster.node(1), 1);
@@ -94,7 +87,7 @@ async fn new_nodes_move_rows_beside_the_previous_version_and_survive_a_rollback(
 
     // Node 1 is rolled back, and then all nodes are upgraded.
     for (id, program) in [(1, Some(previous_binary())), (3, None), (1, None)] {
-        restart_with(&mut cluster, id, program).await;
+        cluster.restart_with(id, program).await;
         assert_node_has_orders(&cluster, id).await;
     }
 }

@@ -152,12 +152,6 @@ async fn copy_of_a_directory_of_the_previous_version_stores_nothing_there_either
     check_copy_with_new_id(Some(previous_binary())).await;
 }
 
-async fn restart_with(cluster: &mut Cluster, id: u64, program: Option<PathBuf>) {
-    cluster.terminate(id).await;
-    cluster.options_mut(id).program = program;
-    cluster.restart(id).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run it with: tests/run-with-tools previous_version"]
 async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_version() {
@@ -173,7 +167,7 @@ async fn cluster_keeps_its_number_and_its_chain_while_a_node_has_the_previous_ve
     drive.location.add_restore_point(&cluster, "a").await;
 
     for (id, program) in [("b", None), ("c", Some(previous_binary()))] {
-        restart_with(&mut cluster, 2, program).await;
+        cluster.restart_with(2, program).await;
         until_time(CLUSTER_LIMIT, "node 2 has stored a backup", async || {
             lead_metadata(&cluster, 2).await;
             cluster.node(2).log().contains(STORED)
