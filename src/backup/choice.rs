@@ -252,9 +252,7 @@ impl Candidate {
     async fn in_period(period: &Period, wanted: i64) -> anyhow::Result<Candidate> {
         let Period { chain, bases, .. } = period;
         for base in bases[1..].iter().rev().filter(|base| base.link.millis <= wanted) {
-            let millis = chain.millis_of(&base.link).await;
-            // If the clock of a base was far behind, the base can contain restore points after the wanted time.
-            if millis <= wanted && millis <= base.link.millis + CLOCK_TOLERANCE_MILLIS {
+            if chain.credible_millis(&base.link).await.is_some_and(|millis| millis <= wanted) {
                 return Candidate::follow(chain, base, wanted).await;
             }
         }

@@ -11,7 +11,7 @@ use futures::stream::{self, BoxStream};
 use super::file::{Defect, FileSummary, HEADER_BYTES, LogFile, RestorePoint};
 use crate::buckets::is_archived;
 use crate::location::Location;
-use crate::manifest::{ChainLink, LastFile, format_millis};
+use crate::manifest::{CLOCK_TOLERANCE_MILLIS, ChainLink, LastFile, format_millis};
 
 /// A quiet cluster writes many small files, so the latency of a bucket would decide the time of a restore.
 const PARALLEL_DOWNLOADS: usize = 8;
@@ -111,6 +111,28 @@ impl Chain {
                 .map_or(millis, |restore_point| restore_point.millis.max(millis));
         }
         millis
+    }
+
+    /// Like [`Chain::millis_of`], but returns `None` if the clock of the base was far behind a restore point that it contains.
+    pub(crate) async fn credible_millis(&self, base: &ChainLink) -> Option<i64> {
+        let millis = self.millis_of(base).await;
+        (millis <= base.millis + CLOCK_TOLERANCE_MILLIS).then_some(millis)
+    }
+
+    /// Finds the first restore point after `base`. `known` is any restore point after it.
+    pub(super) async fn first_restore_point(
+        &self,
+        base: &ChainLink,
+        known: &RestorePoint,
+    ) -> RestorePoint {
+        for number in base.after_file + 1..known.file {
+            // The verification and the restore report an unreadable file.
+            let Ok(Ok(summary)) = self.summary(number).await else { break };
+            if let Some(first) = summary.restore_point.filter(|it| it.follows(base)) {
+                return first;
+            }
+        }
+        known.clone()
     }
 
     /// Whether this is the last file of the chain. Of an archived file, only the number is known.

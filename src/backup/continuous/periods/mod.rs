@@ -40,9 +40,14 @@ impl BasedChain {
         let mut periods: Vec<Period> = Vec::new();
         for base in &self.bases {
             match periods.last_mut() {
-                Some(period) if base.link.after_file <= period.last_file() => period.add(base),
+                Some(period) if base.link.after_file <= period.last_file() => {
+                    period.bases.push(base.clone());
+                }
                 _ => periods.push(Period::from_base(&self.chain, base).await?),
             }
+        }
+        for period in &mut periods {
+            period.include_later_bases().await;
         }
         Ok(periods)
     }
@@ -58,26 +63,41 @@ impl Period {
             End::Defect(number, defect) => Some(chain.broken(*number, defect, last_millis)),
             _ => None,
         };
+        let next_millis = match &reach.restore_point {
+            Some(last) => chain.first_restore_point(&base.link, last).await.millis,
+            None => base_millis,
+        };
         Ok(Period {
             chain: chain.clone(),
             bases: vec![base.clone()],
             // The clock of the base may have been ahead.
-            first_millis: base_millis.min(last_millis),
+            first_millis: base_millis.min(next_millis),
             last_millis,
             problem,
             last_restore_point: reach.restore_point,
         })
     }
 
-    fn add(&mut self, base: &Base) {
-        if !self
-            .last_restore_point
-            .as_ref()
-            .is_some_and(|restore_point| restore_point.follows(&base.link))
-        {
-            self.last_millis = self.last_millis.max(base.link.millis);
+    /// Moves the ends of the period to the earliest time of any state, and to the time of the last state. Clocks can go back, so
+    /// a later base can have the earliest time, and the last state need not have the latest one.
+    async fn include_later_bases(&mut self) {
+        let is_after_log = |base: &ChainLink| {
+            self.last_restore_point.as_ref().is_none_or(|last| !last.follows(base))
+        };
+        let later = || self.bases[1..].iter().map(|base| &base.link);
+        for base in later().rev().take_while(|base| is_after_log(base)) {
+            if let Some(millis) = self.chain.credible_millis(base).await {
+                self.last_millis = millis;
+                break;
+            }
         }
-        self.bases.push(base.clone());
+        for base in later() {
+            if base.millis < self.first_millis
+                && let Some(millis) = self.chain.credible_millis(base).await
+            {
+                self.first_millis = self.first_millis.min(millis);
+            }
+        }
     }
 
     pub fn has_base(&self, backup: &StoredBackup) -> bool {
@@ -124,3 +144,6 @@ impl Period {
         self.problem.take().map_or(Ok(()), Err)
     }
 }
+
+#[cfg(test)]
+mod tests;
