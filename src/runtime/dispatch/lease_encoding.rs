@@ -27,6 +27,7 @@ pub(super) fn encode_lease(transferred: TransferredLease, stream: Option<GlobalS
         timeouts: transferred.lease_doublings,
         queued_ms: millis(transferred.queued),
         stream_number: transferred.stream_number,
+        transit: transferred.transit,
     }
 }
 
@@ -48,5 +49,6 @@ pub(super) fn decode_lease(
         lease_doublings: lease.timeouts,
         queued: Duration::from_millis(lease.queued_ms),
         doubt_age: lease.in_doubt.then(|| Duration::from_millis(lease.doubt_ms)),
+        transit: lease.transit,
     })
 }

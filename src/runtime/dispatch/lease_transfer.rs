@@ -4,7 +4,8 @@
 //!
 //! 1. The old leader stops sending items of the partition, and accepts no more completions. It waits a short time until
 //!    the connections of the workers have accepted all items that were sent, and until the results that have already
-//!    arrived are committed. An item that is still in transit afterwards is in doubt.
+//!    arrived are committed. An item that is still in transit afterwards is in doubt, until its gateway reports
+//!    its loss.
 //! 2. The old leader sends its leases to the next leader ([`TransferredLease`]), and a last copy to all voters. Then
 //!    the next leader takes over.
 //! 3. The next leader uses the leases only if it leads in the very next term. It adds them to its queues if the rows

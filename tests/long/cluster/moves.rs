@@ -47,7 +47,7 @@ pub(crate) fn move_all(cluster: &Cluster) {
     }
 }
 
-fn transfer_leader(cluster: &Cluster, partition: usize, to: u64) {
+pub(super) fn transfer_leader(cluster: &Cluster, partition: usize, to: u64) {
     let through = cluster.running()[0];
     let output =
         cluster.run_command(through, &["transfer-leader", &partition.to_string(), &to.to_string()]);
@@ -293,4 +293,36 @@ async fn items_are_sent_again_after_kill_9_of_the_next_leader() {
     for id in &ids {
         assert_eq!(client.output(id).await, "again", "{id}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[cfg(target_os = "linux")]
+async fn activities_that_a_link_loses_during_a_transfer_are_sent_again() {
+    let options = ClusterOptions { partitions: 1, links: true, ..Default::default() };
+    let mut cluster = Cluster::prepare(options).await;
+    cluster.start_members_balanced().await;
+    transfer_leader(&cluster, 0, 2);
+    transfer_leader(&cluster, 1, 1);
+    let options = WorkerOptions::default;
+    let mut turns = Worker::connect(&cluster.client(1), options().serving(&["Order"], &[])).await;
+    let mut worker = Worker::connect(&cluster.client(3), options().serving(&[], &["Pay"])).await;
+    cluster.client(1).start("order", "Order", "").await;
+    let turn = turns.next_turn().await;
+    turns.complete_turn(&turn, vec![schedule_task(1, "Pay", "before")]).await;
+    let running = worker.next_activity().await;
+    cluster.client(1).raise("order", "more", "").await;
+    let turn = turns.next_turn().await;
+
+    cluster.links.cut([(1, 3)]);
+    turns.complete_turn(&turn, (2..7).map(|id| schedule_task(id, "Pay", "lost")).collect()).await;
+    let arguments = ["transfer-leader", "1", "2"];
+    assert!(cluster.run_command(2, &arguments).status.success());
+    for _ in 2..7 {
+        let activity = worker.next_activity().await;
+        assert_eq!(activity.input(), "lost");
+        worker.complete_activity(&activity, "").await;
+    }
+    cluster.links.heal();
+    worker.expect_nothing(AFTER_GRACE).await;
+    worker.complete_activity(&running, "").await;
 }

@@ -184,7 +184,7 @@ impl HubQueue {
         let number = self.streams.item_sent(to.stream, bytes);
         self.leases.deliver(
             &to.key,
-            Delivery { work, number, original: None, is_exported: false },
+            Delivery { work, number, original: None, is_exported: false, transit: None },
             span,
         );
         true

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use durahub_engine::WorkClass;
+use durahub_proto::peer::ChannelPosition;
 
 use super::leases::{Afterwards, Delivery, Lease, WorkerState};
 use super::streams::{ListWait, Listing, NO_STREAM};
@@ -37,6 +38,8 @@ pub(crate) struct TransferredLease {
     pub(crate) stream_number: u64,
     /// For how long the item has been in doubt.
     pub(crate) doubt_age: Option<Duration>,
+    /// See [`transit`](super::transit).
+    pub(crate) transit: Option<ChannelPosition>,
 }
 
 impl HubQueue {
@@ -132,7 +135,7 @@ impl HubQueue {
         let mut latest_end =
             if key.kind() == WorkKind::Turn { lease.expires() } else { lease.latest_end };
         let mut doubted_since = lease.doubted_since;
-        // An item in transit will probably arrive, but the next leader would not learn of its loss.
+        // An item in transit will probably arrive, but the next leader may not learn of its loss.
         if self.streams.is_in_transit(lease) {
             doubted_since.get_or_insert(now);
             // The lease of an activity replaces the time at which it is overdue, and may last for days.
@@ -153,6 +156,7 @@ impl HubQueue {
             worker: worker.map(|it| it.name.clone()).unwrap_or_default(),
             stream_number: worker.map_or(0, |it| it.stream_number),
             doubt_age: doubted_since.map(|since| now.since(since)),
+            transit: self.streams.transit_of(lease),
         })
     }
 
@@ -174,6 +178,7 @@ impl HubQueue {
                     worker: stream.worker.name.clone(),
                     stream_number: stream.worker.stream_number,
                     doubt_age: (!stream.held.is_renewed).then_some(Duration::ZERO),
+                    transit: None,
                 }
             }));
         }
@@ -225,6 +230,9 @@ impl HubQueue {
             Listing::Unknown => {}
         }
         self.leases.insert(&key, lease, &self.rules);
-        self.leases.deliver(&key, Delivery::earlier(old.work, old.original), None);
+        let transit = old.transit.filter(|_| old.stream == Some(stream));
+        let delivery = Delivery { transit, ..Delivery::earlier(old.work, old.original) };
+        self.leases.deliver(&key, delivery, None);
+        self.resend_if_lost(&key);
     }
 }

@@ -22,7 +22,7 @@
 //! | [`UnfinishedCompletions`] | the parts of completions whose last part has not arrived |
 //!
 //! [`HubQueue`] has the operations that concern several of them: [`assign`], [`completion`], [`delivery_end`], [`returns`],
-//! [`run_checks`] for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] for a new leader.
+//! [`run_checks`] for timeouts, [`connections`] for workers that come and go, and [`lease_transfer`] and [`transit`] for a new leader.
 //! `docs/internals/dispatch.md` has the diagram.
 
 mod assign;
@@ -43,6 +43,7 @@ mod streams;
 pub(crate) mod suspects;
 pub mod time;
 pub mod token;
+mod transit;
 mod waiting;
 
 pub(crate) use self::assign::Assignment;

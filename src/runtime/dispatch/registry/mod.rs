@@ -2,6 +2,7 @@
 //! node, the table also contains how many items each leader may send (its credit).
 
 pub(crate) mod credit_pool;
+mod leader_link;
 pub(crate) mod trial_pool;
 
 use std::collections::BTreeMap;
@@ -12,14 +13,15 @@ use durahub_base::collections::HashMap;
 use durahub_engine::HubId;
 use durahub_engine::read::excerpt;
 use durahub_proto::peer::{
-    CloseStream, ConnectedWorker, GatewayItem, LeaderItem, OpenStream, Recall, Room, TrialReport,
-    UnreadStream, WorkerSdk, gateway_item, leader_item,
+    CloseStream, ConnectedWorker, LeaderItem, OpenStream, Recall, Room, TrialReport, UnreadStream,
+    WorkerSdk, gateway_item, leader_item,
 };
 use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedSender;
 
 use self::credit_pool::{CreditHolder, CreditOrder, CreditOrders, CreditPool, LeaderNode};
+pub(crate) use self::leader_link::LeaderLink;
 use self::trial_pool::TrialPool;
 use crate::dispatch::outgoing_item::OutgoingItem;
 use crate::dispatch::queue::{
@@ -49,13 +51,6 @@ impl ItemSource {
             ItemSource::Remote { node, .. } => *node,
         }
     }
-}
-
-/// A channel from the gateway of this node to the leaders on another node. It is dropped when the channel closes.
-pub(crate) struct LeaderLink {
-    /// Id of the node at the other end of the channel.
-    pub(crate) node: LeaderNode,
-    pub(crate) sender: UnboundedSender<Bytes>,
 }
 
 /// Identifies a worker for operators. The gateway takes these values from the request headers and the connection.
@@ -199,8 +194,8 @@ impl StreamRegistry {
         let trials = TrialPool::default();
         let worker =
             LocalWorker { hub, info, traits, cancelled, connected, request, credit_pools, trials };
-        for (leader, link) in &self.links {
-            link.send(id, worker.announcement(self.boot_id, *leader));
+        for link in self.links.values() {
+            link.send(id, worker.announcement(self.boot_id, link));
         }
         let local_credit = worker.credit_of(SELF);
         let (target, global_id) = (StreamTarget::Local(items), (self.boot_id, id));
@@ -258,6 +253,7 @@ impl StreamRegistry {
                 exit: end.exit,
             };
             link.send(id, gateway_item::Item::Close(close));
+            link.forget(id);
         }
     }
 
@@ -335,7 +331,7 @@ impl StreamRegistry {
                         pool.add_leader((link.node, kind));
                     }
                 }
-                link.send(*id, worker.announcement(self.boot_id, link.node));
+                link.send(*id, worker.announcement(self.boot_id, &link));
             }
         }
         self.links.insert(link.node, link);
@@ -346,9 +342,9 @@ impl StreamRegistry {
         self.links.values().cloned().collect()
     }
 
-    /// Removes the channel to a node.
-    pub(crate) fn disconnect_leader(&mut self, node: LeaderNode) {
-        self.links.remove(&node);
+    /// Removes and returns the channel to a node.
+    pub(crate) fn disconnect_leader(&mut self, node: LeaderNode) -> Option<Arc<LeaderLink>> {
+        self.links.remove(&node)
     }
 
     /// Whether leaders still have credit (the right to send items) for workers of this node. Call this after
@@ -480,29 +476,21 @@ impl LocalWorker {
     }
 
     /// The message that announces the stream of this worker to the leaders on a node.
-    fn announcement(&self, boot_id: u64, leader: LeaderNode) -> gateway_item::Item {
+    fn announcement(&self, boot_id: u64, link: &LeaderLink) -> gateway_item::Item {
         let StreamTraits { sdk, worker_id, origin, empty_filters_accept_all } = self.traits.clone();
         gateway_item::Item::Open(OpenStream {
             boot_id,
             hub: self.hub,
             request: self.request.clone(),
-            room: self.credit_of(leader).map(number).to_vec(),
+            room: self.credit_of(link.node).map(number).to_vec(),
             worker: self.info.label(),
             worker_id,
             origin: origin.map(|it| it.client).unwrap_or_default(),
             opened: self.connected,
             sdk: sdk.into(),
             empty_filters_accept_all,
+            channel: link.number,
         })
-    }
-}
-
-impl LeaderLink {
-    /// Sends a message to the leaders. `stream` is a worker stream of this node, or 0.
-    pub(crate) fn send(&self, stream: StreamId, item: gateway_item::Item) {
-        let item = GatewayItem { stream, item: Some(item) };
-        // The send fails only if the channel is closed. The task that reads from the channel then opens a new one.
-        let _ = self.sender.send(Bytes::from(item.encode_to_vec()));
     }
 }
 

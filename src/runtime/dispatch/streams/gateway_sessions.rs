@@ -121,6 +121,7 @@ impl GatewaySession {
             let offer = StreamOffer {
                 credit,
                 is_remote: true,
+                channel: open.channel,
                 has_other_leaders: true,
                 ..stream_offer(request, traits)
             };
@@ -158,6 +159,7 @@ impl GatewaySession {
                     hub.streams.revoke_credit(id, kind, idle as usize, owed as usize);
                 }
                 Item::Trials(grant) => hub.streams.grant_trials(id, grant),
+                Item::ClosedChannel(end) => hub.close_channel(id, end),
                 Item::Taken(Taken { items, bytes }) => {
                     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
                     return hub.streams.items_received(id, items.into(), bytes);

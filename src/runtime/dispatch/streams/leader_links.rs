@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use durahub_cluster::MessageChannel;
 use durahub_engine::HubId;
-use durahub_proto::peer::{CloseStream, LeaderItem, Room, TrialReport, gateway_item, leader_item};
+use durahub_proto::peer::{
+    ChannelPosition, CloseStream, LeaderItem, Room, TrialReport, gateway_item, leader_item,
+};
 use durahub_proto::wire;
 use prost::Message as _;
 use tokio::task::JoinSet;
@@ -57,7 +59,7 @@ impl WorkerStreams {
     /// Handles the messages of the leaders on a node until the channel closes.
     pub(crate) async fn receive_items(&self, node: LeaderNode, channel: MessageChannel) {
         let MessageChannel { sender, mut receiver } = channel;
-        let link = Arc::new(LeaderLink { node, sender });
+        let link = Arc::new(LeaderLink::new(node, self.queues.next_id(), sender));
         self.queues.stream_registry.lock().connect_leader(link.clone());
         while let Some(bytes) = receiver.recv().await {
             match LeaderItem::decode(bytes) {
@@ -164,10 +166,28 @@ impl WorkerStreams {
 
     /// Frees the credit and the trials of the leaders on a node whose channel has closed.
     fn remove_leader(&self, node: LeaderNode) {
-        self.queues.stream_registry.lock().disconnect_leader(node);
+        let link = self.queues.stream_registry.lock().disconnect_leader(node);
+        if let Some(link) = link {
+            self.report_closed_channel(&link);
+        }
         self.update_all_credit(|pool, kind| pool.remove_leader((node, kind)));
         let workers = self.queues.stream_registry.lock().workers();
         workers.into_iter().for_each(|(stream, _)| self.update_trials(stream, node, None));
+    }
+
+    /// Tells all other leaders which items of a channel have reached the workers. They may have taken over their leases.
+    fn report_closed_channel(&self, closed: &LeaderLink) {
+        let passed = closed.close();
+        let workers = self.queues.stream_registry.lock().workers();
+        for (stream, hub) in workers {
+            let items = passed.get(&stream).copied().unwrap_or(0);
+            let end = ChannelPosition { channel: closed.number, items };
+            for link in self.queues.stream_registry.lock().links() {
+                link.send(stream, gateway_item::Item::ClosedChannel(end));
+            }
+            self.queues.with_hub(hub, |queue| queue.close_channel(stream, end));
+            self.dispatcher.dispatch_ready(hub);
+        }
     }
 
     /// Revokes the credit that leaders have for workers of this node. Then no leader sends more items to these workers.

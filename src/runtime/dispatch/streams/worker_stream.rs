@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use durahub_engine::HubId;
-use durahub_proto::peer::{Taken, WorkerExit, gateway_item};
+use durahub_proto::peer::WorkerExit;
 use durahub_proto::wire;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -272,9 +272,9 @@ impl WorkerStream {
                 ItemSource::Remote { link, .. } => {
                     // If the channel to the leader is closed, the worker does not get the item. The leader ends the
                     // lease and sends the item to another worker.
-                    let Some(link) = link.upgrade() else { continue };
-                    let accepted = Taken { items: 1, bytes: dispatched.bytes as u64 };
-                    link.send(id, gateway_item::Item::Taken(accepted));
+                    if !link.upgrade().is_some_and(|link| link.pass_on(id, dispatched.bytes)) {
+                        continue;
+                    }
                 }
             }
             self.ping.as_mut().reset(next_ping);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use durahub_cluster::{Error, Leadership};
 use durahub_engine::command::{Command, RaiseEvent, Start};
 use durahub_engine::{InstanceKey, read};
-use durahub_proto::peer::TakeOver;
+use durahub_proto::peer::{ChannelPosition, TakeOver};
 use durahub_proto::wire;
 use durahub_proto::wire::OrchestrationStatus::{
     Canceled, Completed, Failed, Pending, Running, Suspended, Terminated,
@@ -87,6 +87,46 @@ fn items_in_transit_are_exported_in_doubt() {
     hub.streams.items_received(1, 1, 10);
     assert!(!hub.has_unsettled(&leased));
     assert_eq!(in_doubt(&mut hub), []);
+}
+
+/// The report of the gateway can reach the last leader before or after the leases.
+#[test]
+fn only_the_items_that_a_closed_channel_has_lost_are_sent_again_after_transfers() {
+    for (transfers, is_report_first) in [(1, false), (1, true), (2, false), (2, true)] {
+        let new_leader = |channel| {
+            let mut hub = hub();
+            let offer = StreamOffer { credit: [10; 3], channel, ..Default::default() };
+            hub.at(0).open_stream(1, offer);
+            hub
+        };
+        let report = |hub: &mut HubQueue| {
+            hub.close_channel(1, ChannelPosition { channel: 20, items: 1 });
+            hub.close_channel(1, ChannelPosition { channel: 19, items: 0 });
+        };
+        let mut leader = new_leader(20);
+        for number in 1..=2 {
+            leader.mark_ready(activity(number), class(), WallTime(0));
+            assert!(lease_next_item(&mut leader, 0, number, 1).is_some());
+        }
+        for transfer in 1..=transfers {
+            let leased = leader.pause_partition(|_| true);
+            let exported = leader.export_leases(&leased, 42);
+            leader = new_leader(20 + transfer);
+            if is_report_first && transfer == transfers {
+                report(&mut leader);
+            }
+            for (id, lease) in (100..).zip(exported) {
+                leader.import_lease(id, class(), WallTime(0), lease);
+            }
+        }
+        if !is_report_first {
+            assert_eq!(assign(&mut leader, 0, 200), None);
+            report(&mut leader);
+        }
+        assert_eq!(assign(&mut leader, 0, 200), Some((activity(2), 1)));
+        assert_eq!(assign(&mut leader, 0, 201), None);
+        leader.check_invariants();
+    }
 }
 
 #[test]
@@ -233,6 +273,7 @@ fn an_imported_lease_lasts_no_longer_than_the_old_one() {
         queued: Duration::ZERO,
         lease_doublings: 0,
         doubt_age: None,
+        transit: None,
     };
     for (left, ends) in [(30, 30), (900, 300)] {
         let mut next = hub();

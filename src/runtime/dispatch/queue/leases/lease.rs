@@ -1,6 +1,7 @@
 //! What the leader knows about one delivery. [`super::rules`] computes its deadline from this.
 
 use durahub_base::telemetry::spans::OpenItemSpan;
+use durahub_proto::peer::ChannelPosition;
 
 use crate::dispatch::queue::streams::{NO_STREAM, Run, Trial};
 use crate::dispatch::queue::suspects::Exit;
@@ -57,11 +58,13 @@ pub(crate) struct Delivery {
     pub(crate) original: Option<(u64, LeaseId)>,
     /// Whether the next leader knows of this delivery.
     pub(crate) is_exported: bool,
+    /// Set if the item was in transit when an earlier leader handed over its lease.
+    pub(crate) transit: Option<ChannelPosition>,
 }
 
 impl Delivery {
     pub(crate) fn earlier(work: LeasedWork, original: (u64, LeaseId)) -> Delivery {
-        Delivery { work, number: 0, original: Some(original), is_exported: false }
+        Delivery { work, number: 0, original: Some(original), is_exported: false, transit: None }
     }
 }
 
@@ -177,6 +180,7 @@ impl Lease {
         self.worker_state = WorkerState::Running;
         if let Some(delivery) = &mut self.delivery {
             delivery.number = 0;
+            delivery.transit = None;
         }
     }
 }

@@ -174,7 +174,7 @@ impl StreamState {
 
 impl StreamTable {
     /// Changes the credit, the leases or the items in transit of a stream. Returns `None` if the stream is not open.
-    pub(super) fn change<T>(
+    pub(in crate::dispatch::queue) fn change<T>(
         &mut self,
         id: StreamId,
         change: impl FnOnce(&mut StreamState) -> T,

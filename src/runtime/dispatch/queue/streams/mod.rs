@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
+use durahub_proto::peer::ChannelPosition;
 use foldhash::quality::FixedState;
 
 pub(crate) use self::credit::{CreditChange, CreditNotice};
@@ -64,6 +65,8 @@ pub(crate) struct StreamOffer {
     pub(crate) credit: [usize; WorkKind::COUNT],
     /// Whether the worker is connected to another node.
     pub(crate) is_remote: bool,
+    /// The number that the gateway of this other node has given to its channel, or 0.
+    pub(crate) channel: u64,
     /// Whether other nodes can send items to the worker too.
     pub(crate) has_other_leaders: bool,
     pub(crate) format: ItemFormat,
@@ -117,6 +120,9 @@ pub(crate) struct StreamState {
     pub(super) held: HeldItems,
     names: LearnedNames,
     is_remote: bool,
+    channel: u64,
+    /// How far the items of other leaders have come, on channels that have closed. The newest is first.
+    pub(super) closed_channels: Vec<ChannelPosition>,
     origin: Option<StreamOrigin>,
     /// Since when the worker may no longer read this stream.
     unread_since: Option<Uptime>,
@@ -198,6 +204,8 @@ impl StreamTable {
             held: offer.held,
             names: LearnedNames::new(offer.has_other_leaders),
             is_remote: offer.is_remote,
+            channel: offer.channel,
+            closed_channels: Vec::new(),
             origin: offer.origin,
             unread_since: None,
             trials: StreamTrials::default(),
@@ -341,6 +349,13 @@ impl StreamTable {
     pub(super) fn is_in_transit(&self, lease: &Lease) -> bool {
         let sent = self.get(lease.stream).zip(lease.delivery.as_ref());
         sent.is_some_and(|(stream, delivery)| delivery.number > stream.accepted)
+    }
+
+    /// The place of an item on its channel, if this leader or an earlier one does not know that it has arrived.
+    pub(super) fn transit_of(&self, lease: &Lease) -> Option<ChannelPosition> {
+        let (stream, delivery) = self.get(lease.stream).zip(lease.delivery.as_ref())?;
+        let own = ChannelPosition { channel: stream.channel, items: delivery.number };
+        (self.is_in_transit(lease) && own.channel != 0).then_some(own).or(delivery.transit)
     }
 
     /// For each worker stream that holds leases or is silent: the number of its leases by kind of work, and whether it is silent.
