@@ -12,6 +12,7 @@ use crate::store::FaultHook;
 use crate::store::cold::{ColdOptions, MOVE_BYTES, OPEN_FILES};
 use crate::store::disk::DatabaseOptions;
 use crate::store::state::progress::CheckProgress;
+use crate::threads::DisklessThreads;
 
 /// Maximum number of partitions in a cluster.
 pub const PARTITIONS_LIMIT: u32 = 1024;
@@ -92,6 +93,8 @@ pub struct Options {
     pub replication_factor: u32,
     /// Transport that sends the calls of this node to other nodes.
     pub transport: Arc<dyn Transport>,
+    /// Threads for the Raft groups. The transport and the peer port must use the same ones.
+    pub raft_threads: DisklessThreads,
     /// Function that the node calls when the cluster rejects the node, for example because its data directory is new. The
     /// argument is one sentence with the reason. The node must not continue, so the default function ends the process.
     /// If an operator removes the node while it runs, the node does not call this function; see
@@ -152,6 +155,7 @@ impl Default for Options {
             zone: String::new(),
             replication_factor: 3,
             transport: Arc::new(NoPeers),
+            raft_threads: DisklessThreads::default(),
             expelled: Arc::new(|reason| {
                 tracing::error!("this node cannot go on, because the cluster rejects it: {reason}");
                 std::process::exit(EXPELLED_EXIT_CODE);

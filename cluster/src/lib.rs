@@ -17,6 +17,7 @@
 //! - [`net`]: accepts and limits the connections of all ports;
 //! - [`hash`]: hash function for placement, ids and state hashes;
 //! - [`host`]: blocking threads and disk syncs;
+//! - [`threads`]: threads for heartbeats and probes, which never wait for the disk;
 //! - `platform`: the file operations that differ between Unix and Windows;
 //! - [`admission`]: refuses commands while a node is short of disk or memory;
 //! - [`admin`]: requests of operators;
@@ -44,6 +45,7 @@ pub mod placement;
 pub mod platform;
 #[cfg(feature = "testing")]
 pub mod testing;
+pub mod threads;
 pub mod transport;
 
 mod controller;

@@ -7,6 +7,7 @@
 //! - [`input`]: reads durations, times, sizes and files as people write them
 //! - [`clock`]: the source of time and randomness
 //! - [`collections`]: the fast hash maps
+//! - [`threads`]: threads for heartbeats and probes, which never wait for the disk
 //! - [`platform`]: what differs between Unix and Windows
 
 // Only the other packages of this binary use these items. A comment is needed where a name does not say enough.
@@ -20,6 +21,8 @@ pub mod input;
 pub mod platform;
 pub mod telemetry;
 pub mod tls;
+
+pub use durahub_cluster::threads;
 
 #[path = "../../tests/harness/wait.rs"]
 #[cfg(test)]

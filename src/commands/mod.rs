@@ -35,6 +35,7 @@ use durahub_cli::{
 };
 use durahub_cluster::StartError;
 use durahub_cluster::config::EXPELLED_EXIT_CODE;
+use durahub_cluster::threads::EVENT_INTERVAL;
 
 use crate::config::{Config, ConfigErrors, Flags, UnlistedFlags};
 use crate::node;
@@ -44,10 +45,6 @@ use bench::BenchArgs;
 /// Minimum number of threads of the async runtime. With fewer threads, a task that blocks for a moment could stop all
 /// other tasks.
 const MIN_THREADS: usize = 2;
-
-/// A busy thread runs this many tasks before it looks at sockets, timers and tasks that have yielded. tokio's default is
-/// 61. A higher number makes log entries and writes to sockets larger.
-const EVENT_INTERVAL: u32 = 300;
 
 #[derive(Debug, Parser)]
 #[command(

@@ -33,6 +33,7 @@ mod rest;
 #[cfg(test)]
 mod wait;
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,6 +54,7 @@ use durahub_base::auth::oidc::OidcClient;
 use durahub_base::auth::{Authorizer, Credentials, Denial};
 use durahub_base::telemetry::health::{Health, Phase};
 use durahub_base::telemetry::metrics::Metrics;
+use durahub_base::threads::on_main_threads;
 use durahub_base::tls::{Connection, ConnectionInfo, IncomingConnections};
 use futures::{FutureExt as _, StreamExt as _};
 use hyper::server::conn::http1;
@@ -66,6 +68,8 @@ use tower_http::compression::{CompressionLayer, CompressionLevel};
 
 pub use rest::RestForwarder;
 
+/// These paths answer even while all main threads wait for the disk.
+const PROBES: [&str; 3] = ["/livez", "/readyz", "/health"];
 /// Time limit for the headers of a connection's first request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for each later request. Google's load balancer reuses a connection for 600 s, and answers with 502 if the node
@@ -235,7 +239,7 @@ async fn serve_connection(
     let service = service_fn(|mut request: axum::http::Request<hyper::body::Incoming>| {
         has_request.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(info.clone());
-        router.clone().call(request)
+        answer(router.clone(), request)
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -255,6 +259,17 @@ async fn serve_connection(
     if let Err(error) = result {
         tracing::debug!(%error, "a connection to the HTTP port failed");
     }
+}
+
+/// The port runs on diskless threads, which answer only the probes themselves.
+async fn answer(
+    mut router: Router,
+    request: Request<hyper::body::Incoming>,
+) -> Result<Response, Infallible> {
+    if PROBES.contains(&request.uri().path()) {
+        return router.call(request).await;
+    }
+    on_main_threads(async move { router.call(request).await }).await
 }
 
 async fn readyz(State(node): State<Arc<HttpState>>) -> Response {

@@ -13,6 +13,7 @@ use durahub_base::telemetry::health::Health;
 use durahub_base::telemetry::metrics::Metrics;
 use durahub_base::telemetry::rejections::RejectedClients;
 use durahub_base::tls;
+use durahub_cluster::threads::DisklessThreads;
 use durahub_http as http;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -45,6 +46,7 @@ pub(super) struct Addresses {
 pub(super) struct BoundPorts {
     grpc: TcpListener,
     http: TcpListener,
+    http_threads: DisklessThreads,
     addresses: Addresses,
 }
 
@@ -52,11 +54,13 @@ impl BoundPorts {
     /// Also reserves the peer port.
     pub(super) fn bind(config: &Config) -> anyhow::Result<(BoundPorts, ReservedPort)> {
         let grpc = bind("grpc-addr", config.grpc_addr)?;
-        let http = bind("http-addr", config.http_addr)?;
+        let http_threads =
+            DisklessThreads::start("http").context("start the threads of the HTTP port")?;
+        let http = http_threads.enter(|| bind("http-addr", config.http_addr))?;
         let peer = reserve("peer-addr", config.peer_addr)?;
         let addresses =
             Addresses { grpc: grpc.local_addr()?, http: http.local_addr()?, peer: peer.addr() };
-        Ok((BoundPorts { grpc, http, addresses }, peer))
+        Ok((BoundPorts { grpc, http, http_threads, addresses }, peer))
     }
 
     pub(super) fn serve(
@@ -67,7 +71,7 @@ impl BoundPorts {
         metrics: Metrics,
         clock: &Clock,
     ) -> Ports {
-        let BoundPorts { grpc, http, addresses } = self;
+        let BoundPorts { grpc, http, http_threads, addresses } = self;
         let open_files = OpenFiles::raise_limit();
         let connections = PortThrottles::new(&config.limits, open_files);
         let health = Health::new(&[storage_health::STORAGE, readiness::PARTITIONS, TASK_HUBS]);
@@ -82,12 +86,14 @@ impl BoundPorts {
             throttle: throttle.clone(),
             backend: Default::default(),
         });
-        let http =
-            tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
         let (stop_http, stopped) = oneshot::channel::<()>();
         let stopped = async { stopped.await.unwrap_or(()) };
         let router = http::router(http_state.clone(), metrics.clone());
-        let http_server = tokio::spawn(http::serve(http, router, metrics, stopped));
+        let http_server = http_threads.enter(|| {
+            let incoming =
+                tls::accept(http, security.tls.http.clone(), connections.http.clone(), tls::HTTP1);
+            tokio::spawn(http::serve(incoming, router, metrics, stopped))
+        });
 
         let rejected = RejectedClients::default();
         let guards = CallGuards {

@@ -18,6 +18,7 @@ use durahub_base::telemetry::rejections::RejectedClients;
 use durahub_base::telemetry::spans::{ExporterHandle, SpanRecorder};
 use durahub_base::telemetry::{IS_SLOW_BUILD, logs};
 use durahub_cluster::config::{EXPELLED_EXIT_CODE, PARTITIONS_LIMIT};
+use durahub_cluster::threads::DisklessThreads;
 use durahub_cluster::transport::{GrpcTransport, PeerServer};
 use durahub_cluster::{FaultHook, GroupId, NodeConfig};
 use durahub_http as http;
@@ -73,21 +74,25 @@ pub(super) async fn start(
     }
     let pressure = Pressure::new();
     configure_pressure(&pressure, config);
-    let settings = node_settings(config, &scheduler_clock, ports.addresses.peer, &pressure);
+    let mut settings = node_settings(config, &scheduler_clock, ports.addresses.peer, &pressure);
+    let raft_threads = DisklessThreads::start("raft").context("start the threads of Raft")?;
+    settings.options.raft_threads = raft_threads.clone();
     let peer_refusal = settings.options.peer_refusal;
     let (node, effect_router) =
         start_partitions(config, settings, &security, &ports, shutdown).await?;
     let node_id = node.identity().node;
     pressure.set_node_id(node_id);
-    let peers = PeerServer::start(
-        peer_port.listen()?,
-        security.peer_security(),
-        node.service(),
-        node.admin(),
-        security.operator_authorizer(),
-        ports.connections.peer.clone(),
-        peer_refusal,
-    );
+    let peers = raft_threads.enter(|| {
+        anyhow::Ok(PeerServer::start(
+            peer_port.listen()?,
+            security.peer_security(),
+            node.service(),
+            node.admin(),
+            security.operator_authorizer(),
+            ports.connections.peer.clone(),
+            peer_refusal,
+        ))
+    })?;
     let changes = change_policy(&security);
     ports.services.start_operators(OperatorRequests { cluster: node.admin(), changes });
     ports.health.pass(storage_health::STORAGE);
@@ -167,7 +172,8 @@ async fn start_partitions(
         logs::exit(EXPELLED_EXIT_CODE);
     });
     options.fault = FaultHook::with_exit(|code| logs::exit(code));
-    options.transport = Arc::new(GrpcTransport::new(security.peer_security()));
+    options.transport =
+        Arc::new(GrpcTransport::new(security.peer_security(), options.raft_threads.clone()));
     let progress = Arc::clone(&options.check_progress);
     let (listener, effect_router) = EffectRouter::new(PARTITIONS_LIMIT);
     let state_machine = Arc::new(EngineStateMachine::new(listener));

@@ -75,6 +75,7 @@ use crate::raft::log_purge::NodeLog;
 use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::KeyValueEngine;
 use crate::store::log::flusher::Flusher;
+use crate::store::stall::watch_main_threads;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, NodeIdentity};
 use formats::FormatUpgrade;
@@ -206,6 +207,7 @@ impl Node {
             entry_admission: EntryAdmission::new(Arc::clone(&engine)),
             node_log: Arc::new(NodeLog::new(engine.disk_space().and_then(|it| it.disk_bytes()))),
             transport: Arc::clone(&config.options.transport),
+            raft_threads: config.options.raft_threads.clone(),
             tail_limit: (config.cache_bytes as usize / 8 / (partitions as usize + 1))
                 .clamp(1 << 20, 8 << 20),
             snapshot_every: config.options.snapshot_every,
@@ -259,6 +261,10 @@ impl Node {
             tokio::spawn(store.compact_regularly()),
             tokio::spawn(format_upgrade.run()),
         ];
+        if options.raft_threads.exist() {
+            let watch = watch_main_threads(Arc::clone(&engine), options.fault.clone());
+            tasks.push(options.raft_threads.spawn(watch));
+        }
         metrics::DAMAGED_PARTITIONS.set(0.0);
         if engine.cold_tier().is_some() {
             let damage = LateDamage { engine: Arc::clone(&engine), groups: Arc::clone(&groups) };

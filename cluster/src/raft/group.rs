@@ -32,6 +32,7 @@ use super::network::{self, Network};
 use super::snapshots::SnapshotStore;
 use super::snapshots::incoming::SnapshotAdmission;
 use super::state_machine::{ReplicatedState, SharedGroupState};
+use super::task_placement::TaskPlacement;
 use super::types::{CallbackResponder, LogId, Proposal, TypeConfig};
 use super::voting::{LEASE, Obstacles, VotingRight};
 use crate::admission::AdmissionCheck;
@@ -45,6 +46,7 @@ use crate::store::replica_record::{ReplicaRecord, ReplicaState};
 use crate::store::state::progress::CheckProgress;
 use crate::store::state::rows::StateRows;
 use crate::store::{FaultHook, KeySpace, KeyValueEngine, keys};
+use crate::threads::DisklessThreads;
 
 /// Pause between two attempts to confirm a new leader by a quorum.
 const LEASE_PAUSE: Duration = Duration::from_millis(2);
@@ -77,6 +79,7 @@ pub(crate) struct ReplicaContext {
     pub(crate) entry_admission: Arc<EntryAdmission>,
     pub(crate) node_log: Arc<NodeLog>,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) raft_threads: DisklessThreads,
     pub(crate) tail_limit: usize,
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
@@ -185,9 +188,10 @@ impl Group {
             ..config(id, context.keep_entries)
         };
         let config = config.validate().map_err(io::Error::other)?;
-        let raft = Raft::new(context.node, Arc::new(config), network, log.clone(), state)
-            .await
-            .map_err(io::Error::other)?;
+        let placement =
+            TaskPlacement { threads: context.raft_threads.clone(), group: Arc::clone(&shared) };
+        let starting = Raft::new(context.node, Arc::new(config), network, log.clone(), state);
+        let raft = placement.scope(Box::pin(starting)).await.map_err(io::Error::other)?;
         snapshots.set_running();
 
         let voting = Arc::new(VotingRight::new(obstacles));

@@ -19,6 +19,7 @@ use crate::store::log::flusher::Flusher;
 use crate::store::log::record::{LogEntry, LogPosition};
 use crate::store::state::rows::StateRows;
 use crate::store::{KeySpace, KeyValueEngine, keys};
+use crate::threads::on_main_threads;
 
 /// Maximum size of the entries in one replication message, in bytes. A single larger entry is sent alone.
 const MESSAGE_BYTES: usize = 4 << 20;
@@ -80,9 +81,12 @@ impl LogStorage {
     /// Refuses to truncate the log after `last` if that would delete applied entries. Only a leader that lacks
     /// committed entries asks for this. Such a leader can be elected if a voter has lost its data or runs on an
     /// outdated copy of its data directory.
-    fn check_truncation(&self, last: Option<&LogId>) -> io::Result<()> {
+    async fn check_truncation(&self, last: Option<&LogId>) -> io::Result<()> {
         let Some(AppliedEntries { rows, expelled }) = &self.applied else { return Ok(()) };
-        let Some(applied) = rows.applied()? else { return Ok(()) };
+        let rows = Arc::clone(rows);
+        let Some(applied) = on_main_threads(async move { rows.applied() }).await? else {
+            return Ok(());
+        };
         let applied: AppliedState = codec::decode("applied record", &applied)?;
         let (applied, last) = (applied.last.as_ref().map(LogId::index), last.map(LogId::index));
         if applied <= last {
@@ -259,7 +263,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.check_truncation(last.as_ref())?;
+        self.check_truncation(last.as_ref()).await?;
         self.log.truncate_after(last.as_ref().map(position));
         Ok(())
     }

@@ -19,6 +19,7 @@
 //! - [`commit_coalescing`]: sends commit positions together with the next log entries;
 //! - [`codec`]: encodes openraft's own state for the disk and for other nodes;
 //! - [`runtime`]: the async runtime of openraft. Its timers expire together for all groups;
+//! - [`task_placement`]: chooses the threads for the tasks of openraft;
 //! - [`types`]: the types with which openraft is configured.
 //!
 //! openraft is pinned to one alpha version. docs/internals/replication.md lists the known problems of this version
@@ -45,6 +46,7 @@ pub(crate) mod runtime;
 pub(crate) mod snapshots;
 pub(crate) mod state_hash;
 pub(crate) mod state_machine;
+mod task_placement;
 pub(crate) mod types;
 mod voting;
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 
+use super::task_placement::TaskPlacement;
+
 /// Sleeps end only at multiples of this duration. Election timeouts are about ten times longer, so the rounding hardly
 /// changes them.
 const TICK_GRID: Duration = Duration::from_millis(50);
@@ -56,7 +58,10 @@ impl AsyncRuntime for Runtime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        TokioRuntime::spawn(future)
+        match TaskPlacement::current() {
+            Some(placement) => TokioRuntime::spawn(placement.run(future)),
+            None => TokioRuntime::spawn(future),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -29,12 +29,15 @@ use crate::store::FaultHook;
 use crate::store::state::overlay::Overlay;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::SnapshotBody;
+use crate::threads::on_main_threads;
 
 /// Log entries are applied in chunks. A chunk ends when the total size of its entries exceeds this number of bytes.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// The replicated state of one Raft group.
-pub(crate) struct ReplicatedState {
+/// The replicated state of one Raft group. openraft may call it on a diskless thread, so the work runs in another task.
+pub(crate) struct ReplicatedState(Arc<tokio::sync::Mutex<State>>);
+
+struct State {
     group: GroupId,
     machine: Arc<dyn AnyMachine>,
     rows: Arc<StateRows>,
@@ -92,7 +95,7 @@ impl ReplicatedState {
     ) -> io::Result<Self> {
         snapshots.resume_install(&rows).await?;
         snapshots.verify_rows(&rows).await?;
-        let state = Self {
+        let state = State {
             _exists: shared.state_exists.subscribe(),
             applier: Applier::load(&rows)?,
             group,
@@ -106,9 +109,16 @@ impl ReplicatedState {
         state.update_shared_state();
         // Nobody listens yet, so the first interval begins here.
         state.shared.applied_entries.set(state.applier.applied.last.next_index());
-        Ok(state)
+        Ok(Self(Arc::new(tokio::sync::Mutex::new(state))))
     }
 
+    async fn apply_on_main_threads(&self, chunk: Vec<CommittedEntry>) -> io::Result<()> {
+        let mut state = Arc::clone(&self.0).lock_owned().await;
+        on_main_threads(async move { state.apply_or_fault(chunk).await }).await
+    }
+}
+
+impl State {
     fn update_shared_state(&self) {
         let alone = self.applier.applied.membership.nodes().count() <= 1;
         self.shared.is_only_member.store(alone, Ordering::Release);
@@ -190,39 +200,6 @@ impl ReplicatedState {
         }
         result
     }
-}
-
-impl RaftStateMachine<TypeConfig> for ReplicatedState {
-    type SnapshotData = SnapshotBody;
-    type SnapshotBuilder = CompactionPointBuilder;
-
-    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok((self.applier.applied.last, self.applier.applied.membership.clone()))
-    }
-
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
-    where
-        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
-    {
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        while let Some(item) = entries.next().await {
-            let item = item?;
-            if let EntryPayload::Normal(proposal) = &item.0.payload {
-                bytes += proposal.0.len();
-            }
-            chunk.push(item);
-            if bytes > CHUNK_BYTES {
-                self.apply_or_fault(std::mem::take(&mut chunk)).await?;
-                bytes = 0;
-            }
-        }
-        if chunk.is_empty() { Ok(()) } else { self.apply_or_fault(chunk).await }
-    }
-
-    async fn get_snapshot_builder(&mut self) -> CompactionPointBuilder {
-        self.snapshots.builder(&self.rows, &self.applier.applied)
-    }
 
     async fn install_snapshot(
         &mut self,
@@ -245,8 +222,53 @@ impl RaftStateMachine<TypeConfig> for ReplicatedState {
         tracing::info!(partition = self.group.0, index, "caught up by a snapshot");
         Ok(())
     }
+}
+
+impl RaftStateMachine<TypeConfig> for ReplicatedState {
+    type SnapshotData = SnapshotBody;
+    type SnapshotBuilder = CompactionPointBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let applied = &self.0.lock().await.applier.applied;
+        Ok((applied.last, applied.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
+        while let Some(item) = entries.next().await {
+            let item = item?;
+            if let EntryPayload::Normal(proposal) = &item.0.payload {
+                bytes += proposal.0.len();
+            }
+            chunk.push(item);
+            if bytes > CHUNK_BYTES {
+                self.apply_on_main_threads(std::mem::take(&mut chunk)).await?;
+                bytes = 0;
+            }
+        }
+        if chunk.is_empty() { Ok(()) } else { self.apply_on_main_threads(chunk).await }
+    }
+
+    async fn get_snapshot_builder(&mut self) -> CompactionPointBuilder {
+        let state = self.0.lock().await;
+        state.snapshots.builder(&state.rows, &state.applier.applied)
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotBody,
+    ) -> io::Result<()> {
+        let (mut state, meta) = (Arc::clone(&self.0).lock_owned().await, meta.clone());
+        on_main_threads(async move { state.install_snapshot(&meta, snapshot).await }).await
+    }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(self.snapshots.current(&self.rows, &self.applier.applied))
+        let state = self.0.lock().await;
+        Ok(state.snapshots.current(&state.rows, &state.applier.applied))
     }
 }

@@ -35,7 +35,7 @@ pub(crate) mod segments;
 pub(crate) mod sled;
 mod slow_reads;
 pub(crate) mod space;
-mod stall;
+pub(crate) mod stall;
 pub(crate) mod state;
 
 use std::io;

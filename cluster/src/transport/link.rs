@@ -125,7 +125,9 @@ impl PeerLink {
                     LinkState::Down(last) => {
                         // Other callers may also wait for this connection. So a separate task opens the connection, and
                         // continues if this caller stops waiting.
-                        tokio::spawn(Arc::clone(self).connect(to.clone(), last.clone()));
+                        self.shared
+                            .threads
+                            .spawn(Arc::clone(self).connect(to.clone(), last.clone()));
                         *state = LinkState::Connecting;
                     }
                 }

@@ -49,6 +49,7 @@ pub use stream::{PeerSecurity, PeerStream, Unencrypted};
 use crate::peer::address_book::AddressBook;
 use crate::peer::application::MessageChannel;
 use crate::peer::{Call, ExpelledHook, GreetingCheck, Peer, PeerError, SnapshotCall, Transport};
+use crate::threads::DisklessThreads;
 use link::PeerLink;
 use reassembly::Reassembler;
 
@@ -82,6 +83,8 @@ struct Shared {
     identity: OnceLock<Identity>,
     address_book: AddressBook,
     security: Arc<dyn PeerSecurity>,
+    /// These threads serve the links, which carry the heartbeats.
+    threads: DisklessThreads,
 }
 
 /// What this node needs for a handshake: its own `Hello` message, the check for the other node's `Hello`, and the hook
@@ -100,9 +103,9 @@ pub struct GrpcTransport {
 
 impl GrpcTransport {
     /// Creates a transport. The first call to a node opens the connection to this node.
-    pub fn new(security: Arc<dyn PeerSecurity>) -> Self {
+    pub fn new(security: Arc<dyn PeerSecurity>, threads: DisklessThreads) -> Self {
         let (identity, address_book) = (OnceLock::new(), AddressBook::default());
-        let shared = Shared { identity, address_book, security };
+        let shared = Shared { identity, address_book, security, threads };
         Self { shared: Arc::new(shared), links: Mutex::default() }
     }
 

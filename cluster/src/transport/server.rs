@@ -1,8 +1,11 @@
 //! The server for other nodes: accepts connections on the peer port and answers calls.
+//!
+//! It runs on [diskless threads](crate::threads), which answer only greetings and the calls of Raft themselves.
 
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,12 +16,15 @@ use durahub_proto::peer::{
     Refusal, SnapshotAnswer, SnapshotFrame,
 };
 use foldhash::HashMap;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tonic::body::Body as HttpBody;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
@@ -36,6 +42,7 @@ use crate::net::{ConnectionThrottle, accept};
 use crate::peer::application::MessageChannel;
 use crate::peer::certificate::PeerInfo;
 use crate::peer::{Call, GreetingError, PeerService};
+use crate::threads::{on_main_threads, spawn_on_main_threads};
 
 /// When the server stops, it waits at most this time until the open connections have ended. Then it aborts the
 /// connections that are still open.
@@ -86,7 +93,7 @@ impl PeerServer {
             None => Ok(request),
         };
         let mut services = Routes::new(peer_server::PeerServer::with_interceptor(peer, admit))
-            .add_service(AdminGrpcService::server(admin, authorizer));
+            .add_service(OnMainThreads(AdminGrpcService::server(admin, authorizer)));
         let router = std::mem::take(services.axum_router_mut());
         *services.axum_router_mut() =
             router.fallback(async || Status::unimplemented(WRONG_PORT).into_http::<HttpBody>());
@@ -113,6 +120,31 @@ impl PeerServer {
 
 async fn wait_for_stop(mut stopping: watch::Receiver<()>) {
     let _ = stopping.changed().await;
+}
+
+/// A gRPC service whose methods may wait for the disk.
+#[derive(Clone)]
+struct OnMainThreads<S>(S);
+
+impl<S: NamedService> NamedService for OnMainThreads<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, R> Service<R> for OnMainThreads<S>
+where
+    S: Service<R, Response: Send + 'static, Error: Send + 'static, Future: Send + 'static>,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: R) -> Self::Future {
+        Box::pin(on_main_threads(self.0.call(request)))
+    }
 }
 
 struct PeerGrpcService {
@@ -206,7 +238,9 @@ impl Peer for PeerGrpcService {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         self.check(&peer_info(&request), &[request.get_ref().address.clone()])?;
-        self.service.join(request.into_inner()).await.map(Response::new).map_err(greeting_status)
+        let service = Arc::clone(&self.service);
+        let joining = on_main_threads(async move { service.join(request.into_inner()).await });
+        joining.await.map(Response::new).map_err(greeting_status)
     }
 }
 
@@ -270,9 +304,9 @@ impl IncomingLink {
     fn start_channel(self: &Arc<Self>, id: u64) {
         let (local, remote) = MessageChannel::pair();
         self.calls.lock().insert(id, IncomingCall::Channel(local.sender));
-        self.service.accept_channel(self.peer, remote);
         let link = Arc::clone(self);
-        tokio::spawn(async move {
+        spawn_on_main_threads(async move {
+            link.service.accept_channel(link.peer, remote);
             link.send_queue.send_items(id, local.receiver).await;
             link.calls.lock().remove(&id);
             link.send_queue.push(id, Body::Response(messages::Response::default()));
@@ -284,7 +318,8 @@ impl IncomingLink {
         // The lock on the list of calls is held until the call is in the list. Otherwise, the new task could end first,
         // and the finished call would stay in the list.
         let mut calls = self.calls.lock();
-        let task = tokio::spawn(async move {
+        let method = call.method;
+        let answer = async move {
             let result = match call.method {
                 Method::Unspecified => Err("this version does not know the method".to_owned()),
                 _ => link.service.call(call).await.map_err(|error| error.reason()),
@@ -302,7 +337,13 @@ impl IncomingLink {
                 }
             };
             link.send_queue.send(id, Body::Response(response)).await;
-        });
+        };
+        let task = match method {
+            Method::Append | Method::Vote | Method::PreVote | Method::TransferLeader => {
+                tokio::spawn(answer)
+            }
+            _ => spawn_on_main_threads(answer),
+        };
         calls.insert(id, IncomingCall::Request(task.abort_handle()));
     }
 }

@@ -16,6 +16,7 @@ use super::server::greeting_status;
 use super::{FRAME_BYTES, Shared, connect, receive_response};
 use crate::machine::GroupId;
 use crate::peer::{Peer, PeerError, PeerService, SnapshotBody, SnapshotCall};
+use crate::threads::spawn_on_main_threads;
 
 /// Maximum number of snapshot frames in memory. On the sending node, these frames wait for the network. On the
 /// receiving node, they wait for the disk.
@@ -123,7 +124,7 @@ pub(super) async fn receive(
     frames: Streaming<SnapshotFrame>,
 ) -> Result<Bytes, Status> {
     // The leader may cancel the call. The next snapshot must still wait until this one is installed or deleted.
-    let receiving = tokio::spawn(receive_and_install(Arc::clone(service), frames));
+    let receiving = spawn_on_main_threads(receive_and_install(Arc::clone(service), frames));
     receiving.await.map_err(|error| Status::internal(error.to_string()))?
 }
 

@@ -110,7 +110,7 @@ impl Machines {
 
     async fn start<const RELEASE: u32>(&mut self, id: u64) -> Member<RELEASE> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let transport = GrpcTransport::new(Arc::new(Unencrypted));
+        let transport = GrpcTransport::new(Arc::new(Unencrypted), Default::default());
         let address = listener.local_addr().unwrap().to_string();
         self.addresses.insert(id, (address, transport.addresses().unwrap()));
         for (_, book) in self.addresses.values() {
@@ -189,7 +189,8 @@ async fn single_node_uses_its_own_commands_as_soon_as_it_has_started() {
     let directory = tempfile::tempdir().unwrap();
     for _ in 0..2 {
         let mut config = config(Storage::Directory(directory.path().to_owned()), 1);
-        config.options.transport = Arc::new(GrpcTransport::new(Arc::new(Unencrypted)));
+        config.options.transport =
+            Arc::new(GrpcTransport::new(Arc::new(Unencrypted), Default::default()));
         let node = Node::start(config, Arc::new(Release::<3>)).await.unwrap();
         assert!(node.group(GroupId(1)).all_nodes_know(3));
         node.stop().await;

@@ -1,8 +1,9 @@
 // A library for LD_PRELOAD with which a test sets the wall clock and the speed of the disk of a running process.
 //
-// The file in MACHINE_FILE has two numbers of 64 bits: the offset of the clock in seconds, and the time of a sync in
-// milliseconds.
+// The file in MACHINE_FILE has three numbers of 64 bits: the offset of the clock in seconds, the time of a sync in
+// milliseconds, and whether the reads of the store wait.
 
+#define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -11,7 +12,7 @@
 #include <time.h>
 #include <unistd.h>
 
-static int64_t defaults[2];
+static int64_t defaults[3];
 static volatile int64_t *settings = defaults;
 
 __attribute__((constructor)) static void map_settings(void) {
@@ -36,3 +37,8 @@ static int sync_slowly(long call, int descriptor) {
 int fsync(int descriptor) { return sync_slowly(SYS_fsync, descriptor); }
 
 int fdatasync(int descriptor) { return sync_slowly(SYS_fdatasync, descriptor); }
+
+ssize_t pread64(int descriptor, void *into, size_t length, off64_t offset) {
+    while (settings[2]) usleep(10000);
+    return syscall(SYS_pread64, descriptor, into, length, offset);
+}

@@ -17,9 +17,9 @@ pub(super) struct Machine {
 impl Machine {
     /// Takes effect at the next start of the node.
     pub(super) fn of(node: &mut ServerOptions) -> Machine {
-        let library = compile("cluster/continuous_backups/machine.c");
+        let library = compile("cluster/machine.c");
         let machine = Machine { library, settings: NamedTempFile::new().unwrap() };
-        machine.settings.as_file().set_len(16).unwrap();
+        machine.settings.as_file().set_len(24).unwrap();
         machine.host(node);
         machine
     }
@@ -36,5 +36,9 @@ impl Machine {
 
     pub(super) fn set_sync_time(&self, millis: i64) {
         self.settings.as_file().write_all_at(&millis.to_ne_bytes(), 8).unwrap();
+    }
+
+    pub(super) fn block_reads(&self, is_blocked: bool) {
+        self.settings.as_file().write_all_at(&i64::from(is_blocked).to_ne_bytes(), 16).unwrap();
     }
 }

@@ -17,6 +17,7 @@
 //! - [`parts`]: five nodes, three of which hold each partition;
 //! - [`quorum`]: the health reports of a node without a quorum;
 //! - [`read_errors`]: a node that cannot read its log;
+//! - [`slow_disks`]: a node whose disk stands still;
 //! - [`refusals`]: nodes that may not join;
 //! - [`retention`]: retention while leaders change;
 //! - [`backups`]: backup, restore, and the recovery from a lost majority;
@@ -56,6 +57,8 @@ mod kept_results;
 mod kills;
 mod load;
 mod lost_nodes;
+#[cfg(target_os = "linux")]
+mod machine;
 mod moves;
 mod parts;
 mod quorum;
@@ -65,6 +68,8 @@ mod repartition;
 mod retention;
 mod retries;
 mod runbook;
+#[cfg(target_os = "linux")]
+mod slow_disks;
 mod upgrade;
 
 /// A number from an environment variable.

@@ -74,6 +74,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         flusher,
         snapshots: None,
         transport: Arc::new(NoPeers),
+        raft_threads: Default::default(),
         tail_limit: 1 << 20,
         snapshot_every: 1_000,
         keep_entries: 10,

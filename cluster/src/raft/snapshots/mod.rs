@@ -37,6 +37,7 @@ use crate::store::space::RowTotals;
 use crate::store::state::rows::StateRows;
 use crate::store::state::snapshot::{self, SnapshotBody, SnapshotHeader, invalid};
 use crate::store::{KeySpace, KeyValueEngine, closed, damaged, keys};
+use crate::threads::on_main_threads;
 
 /// Creates, sends and installs the snapshots of one Raft group.
 pub(crate) struct SnapshotStore {
@@ -273,7 +274,8 @@ impl RaftSnapshotBuilder<TypeConfig> for CompactionPointBuilder {
     type SnapshotData = SnapshotBody;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        self.snapshots.store_rows(&self.rows).await?;
+        let (snapshots, rows) = (Arc::clone(&self.snapshots), Arc::clone(&self.rows));
+        on_main_threads(async move { snapshots.store_rows(&rows).await }).await?;
         Ok(Snapshot { meta: meta_of(&self.applied), snapshot: SnapshotBody::Memory(Bytes::new()) })
     }
 }

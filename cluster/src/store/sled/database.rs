@@ -18,7 +18,7 @@ use sled::{Db, Tree};
 
 use super::blobs::Blobs;
 use super::directories::ROWS;
-use super::table::Table;
+use super::table::{BATCH_GATE, Table};
 use super::tree::to_io;
 use crate::store::files::{self, sync_dir};
 use crate::store::{KeySpace, damaged, with_remedy};
@@ -72,7 +72,7 @@ impl Database {
         };
         let open_table = |space: &KeySpace| Ok((*space, Table::open(&db, *space)?));
         let tables = spaces.iter().map(open_table).collect::<io::Result<_>>()?;
-        db.flush().map_err(to_io)?;
+        flush_sled(&db)?;
         file.sync_all()?;
         sync_dir(directory)?;
         directory.parent().map_or(Ok(()), sync_dir)?;
@@ -108,7 +108,7 @@ impl Database {
     }
 
     fn flush(&self) -> io::Result<()> {
-        let flushed_bytes = self.db.flush().map_err(to_io)?;
+        let flushed_bytes = flush_sled(&self.db)?;
         if flushed_bytes > 0 && !durahub_real_sync::is_in_effect() {
             return Err(io::Error::other(
                 "this build of the binary does not sync the database, because the linker has ignored the package \
@@ -133,13 +133,22 @@ impl Database {
     /// Closes the database. When this method returns, the directory can be opened again.
     pub(super) fn close(self) {
         let Self { db, tables, file, .. } = self;
+        // sled syncs a database when it is dropped.
+        let gate = BATCH_GATE.read();
         drop((db, tables));
+        drop(gate);
         // Scans and background jobs of sled can keep the database and its file lock for a short time. Therefore this
         // method waits for the file lock. Otherwise the next process that opens the directory would fail.
         if let Err(error) = file.lock() {
             tracing::warn!(%error, "cannot check whether sled has released the database file");
         }
     }
+}
+
+/// Returns the number of written bytes.
+fn flush_sled(db: &Db) -> io::Result<usize> {
+    let _gate = BATCH_GATE.read();
+    db.flush().map_err(to_io)
 }
 
 fn open_sled(directory: &Path, cache_bytes: u64) -> io::Result<Db> {
@@ -200,6 +209,39 @@ mod tests {
                     }
                 });
             }
+        });
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn reads_go_on_while_a_batch_waits_for_a_sync() {
+        use crate::wait::received;
+
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = open(dir.path());
+        put(&database, 1);
+        let (begun, has_begun) = std::sync::mpsc::channel();
+        let disk = Arc::new(Mutex::new(()));
+        let slow_sync = BeforeSync::new(&database.file, {
+            let disk = Arc::clone(&disk);
+            move || {
+                let _ = begun.send(());
+                drop(disk.lock());
+                Ok(())
+            }
+        });
+        drop(std::mem::replace(&mut database._before_sync, slow_sync.unwrap()));
+        let table = database.table(STATE).unwrap();
+        std::thread::scope(|scope| {
+            let _busy_disk = disk.lock();
+            scope.spawn(|| database.sync().unwrap());
+            received("the sync has begun", &has_begun);
+            scope.spawn(|| table.write(&vec![(vec![2], None)]).unwrap());
+            // Nothing shows when the batch has reached its lock.
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            let (done, is_done) = std::sync::mpsc::channel();
+            scope.spawn(move || done.send(table.get(&1_u32.to_be_bytes()).unwrap()));
+            assert!(received("the read has ended", &is_done).is_some());
         });
     }
 

@@ -11,6 +11,7 @@ use super::SledEngine;
 use super::cold_space::Merged;
 use super::directories::{shard_count, shard_of};
 use super::usage::{EMPTY_BYTES, SizeHistory, Usage, copy_bytes};
+use crate::host::block_in_place;
 use crate::store::backoff::Backoff;
 use crate::store::cold::ColdGroup;
 use crate::store::reserve::Disk;
@@ -177,7 +178,9 @@ impl DiskSpace for SledEngine {
         let is_full = |disk: Disk| self.reserve.free_for_entries(disk) < floor(disk);
         // The rest of an installation needs the space that it was admitted for.
         let is_promised = || self.space.snapshot.lock().1.keys > 0 && self.snapshot_budget() == 0;
-        let has_space = !(self.reserve.disk().is_ok_and(is_full) || is_promised());
+        // The caller is a diskless thread, and the measurement needs locks of the store.
+        let has_space =
+            block_in_place(|| !(self.reserve.disk().is_ok_and(is_full) || is_promised()));
         admitted.store(if has_space { ENTRIES_PER_CHECK } else { 0 }, Ordering::Relaxed);
         has_space
     }

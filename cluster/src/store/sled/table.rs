@@ -2,10 +2,15 @@
 
 use std::io;
 
+use parking_lot::RwLock;
 use sled::{Db, IVec, Tree};
 
 use super::tree::{Row, get, range, to_io};
 use crate::store::{KeySpace, WriteBatch};
+
+/// sled has one lock for all databases of the process. A batch needs it alone, and each read waits behind a waiting batch. So a
+/// batch that waited there for a slow sync would stop all reads. It waits at this lock instead, which syncs and other writes share.
+pub(super) static BATCH_GATE: RwLock<()> = RwLock::new(());
 
 #[derive(Clone)]
 pub(super) struct Table(Tree);
@@ -46,11 +51,14 @@ impl Table {
                 None => writes.remove(&key[..]),
             }
         }
+        let _gate = BATCH_GATE.write();
         self.0.apply_batch(writes).map_err(to_io)
     }
 
-    /// Writes or deletes one row. Unlike a batch, this does not block the reads of the process: sled has one lock for all its databases.
+    /// Writes or deletes one row. Unlike a batch, this does not block the reads of the process.
     pub(super) fn set(&self, key: &[u8], value: Option<IVec>) -> io::Result<()> {
+        // sled waits for a sync if the write pushes an unsynced page out of the cache.
+        let _gate = BATCH_GATE.read();
         match value {
             Some(value) => self.0.insert(key, value).map(drop).map_err(to_io),
             None => self.0.remove(key).map(drop).map_err(to_io),

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use super::compaction::CopyOptions;
 use super::*;
 use crate::store::reserve::Disk;
-use crate::store::slow_reads::tests::heartbeat_runs_during;
+use crate::store::slow_reads::tests::other_task_runs_during;
 use crate::store::space::{RowTotals, Urgency};
 use crate::wait::{blocking, received, until};
 
@@ -214,10 +214,10 @@ fn close_ends_a_scan_that_reads_other_rows() {
 }
 
 #[test]
-fn heartbeat_passes_a_reader_that_waits_for_the_last_round_of_a_compaction() {
+fn other_task_passes_a_reader_that_waits_for_the_last_round_of_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    assert!(heartbeat_runs_during(move |has_run| {
+    assert!(other_task_runs_during(move |has_run| {
         let (sender, blocked) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -226,7 +226,7 @@ fn heartbeat_passes_a_reader_that_waits_for_the_last_round_of_a_compaction() {
                     engine.copy_shard(&directories, STATE.shard(), UNBOUNDED, &make_room).unwrap();
                 sender.send(()).unwrap();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-                runtime.unwrap().block_on(until("the heartbeat has run", async || has_run()));
+                runtime.unwrap().block_on(until("the other task has run", async || has_run()));
             });
             received("the copy blocks the shard", &blocked);
             engine.get(STATE, b"a").unwrap();

@@ -2,7 +2,7 @@
 //!
 //! Commands read their rows on a thread of the runtime, because most reads take microseconds. But say that a purge needs forty
 //! blocks of cold files while a backup keeps the disk busy. That takes more than a second, and the next task of the thread waits
-//! as long, even if other threads are idle. If that task sends heartbeats, another partition gets an election.
+//! as long, even if other threads are idle. That task may belong to a call that needs no disk.
 //!
 //! So a thread passes its tasks to another one when it has waited long for the disk, or for a lock of a slow reader or of a
 //! compaction. Doing this before each read would cost more than most reads do.
@@ -19,7 +19,7 @@ use crate::host::block_in_place;
 
 /// A faster read was probably served from memory, and does not count.
 const DISK_READ: Duration = Duration::from_micros(250);
-/// A thread passes its tasks on after this total of slow reads. It is a fifth of the time between two heartbeats.
+/// A thread passes its tasks on after this total of slow reads.
 const DISK_WAIT: Duration = Duration::from_millis(50);
 /// tokio takes the tasks back unless the other thread has begun meanwhile.
 const HANDOVER_TIME: Duration = Duration::from_millis(1);

@@ -75,16 +75,16 @@ fn slow_rows() -> Arc<StateRows> {
     Arc::new(rows)
 }
 
-/// Runs `work` on the only thread of a runtime, while a heartbeat waits for this thread. `work` can ask whether the heartbeat
+/// Runs `work` on the only thread of a runtime, while another task waits for this thread. `work` can ask whether this task
 /// has run. Returns this answer at the end of the work.
-pub(in crate::store) fn heartbeat_runs_during(
+pub(in crate::store) fn other_task_runs_during(
     work: impl FnOnce(&(dyn Fn() -> bool + Sync)) + Send + 'static,
 ) -> bool {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
     let task = runtime.spawn(async {
-        let heartbeat = tokio::spawn(async {});
-        work(&|| heartbeat.is_finished());
-        heartbeat.is_finished()
+        let other = tokio::spawn(async {});
+        work(&|| other.is_finished());
+        other.is_finished()
     });
     runtime.block_on(task).unwrap()
 }
@@ -110,9 +110,9 @@ fn beside_slow_reader(rows: &StateRows, is_done: &(dyn Fn() -> bool + Sync), wor
 }
 
 #[test]
-fn heartbeat_passes_many_slow_reads() {
+fn other_task_passes_many_slow_reads() {
     let rows = slow_rows();
-    assert!(heartbeat_runs_during(move |has_run| {
+    assert!(other_task_runs_during(move |has_run| {
         for key in (0..ROWS).take_while(|_| !has_run()) {
             assert!(rows.read(|rows| rows.get(&key.to_be_bytes())).is_some());
         }
@@ -120,31 +120,31 @@ fn heartbeat_passes_many_slow_reads() {
 }
 
 #[test]
-fn heartbeat_passes_a_slow_scan() {
+fn other_task_passes_a_slow_scan() {
     let rows = slow_rows();
     let visited = Arc::new(AtomicU32::new(0));
     let counter = Arc::clone(&visited);
-    assert!(heartbeat_runs_during(move |has_run| {
+    assert!(other_task_runs_during(move |has_run| {
         scan_until(&rows, has_run, &|| _ = counter.fetch_add(1, Ordering::Relaxed));
     }));
-    assert!(visited.load(Ordering::Relaxed) < ROWS, "the heartbeat has waited for the whole scan");
+    assert!(visited.load(Ordering::Relaxed) < ROWS, "the other task has waited for the whole scan");
 }
 
 #[test]
-fn heartbeat_passes_a_writer_that_waits_for_a_slow_reader() {
+fn other_task_passes_a_writer_that_waits_for_a_slow_reader() {
     let rows = slow_rows();
-    assert!(heartbeat_runs_during(move |has_run| {
+    assert!(other_task_runs_during(move |has_run| {
         beside_slow_reader(&rows, has_run, || rows.write(Changes::new(), Vec::new()));
     }));
 }
 
 #[test]
-fn heartbeat_passes_a_reader_that_waits_behind_a_writer() {
+fn other_task_passes_a_reader_that_waits_behind_a_writer() {
     let readers: [fn(&StateRows); 2] =
         [|rows| rows.read(|_| ()), |rows| rows.read_if_present(|_| ()).unwrap()];
     for read in readers {
         let rows = slow_rows();
-        assert!(heartbeat_runs_during(move |has_run| {
+        assert!(other_task_runs_during(move |has_run| {
             beside_slow_reader(&rows, has_run, || {
                 let writing = Arc::clone(&rows);
                 let writer = std::thread::spawn(move || writing.write(Changes::new(), Vec::new()));

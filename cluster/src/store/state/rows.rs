@@ -62,7 +62,7 @@ pub(crate) struct StateRows {
     /// `None` if the replica was removed from this node. Then reads return no rows, and writes are ignored.
     buffer: RwLock<Option<WriteBuffer>>,
     /// A flush in the background holds this lock. The group awaits it before it applies entries. If it waited for `buffer`
-    /// instead, it would block a thread of the runtime, and so would each reader behind it, until heartbeats are late.
+    /// instead, it would block a thread of the runtime, and so would each reader behind it.
     pub(crate) flushing: tokio::sync::Mutex<()>,
     /// True while [`StateRows::replace`] runs, which can take minutes, and after it has failed.
     is_replacing: AtomicBool,

@@ -159,7 +159,7 @@ impl TcpCluster {
         let expelled = Arc::clone(&self.expelled);
         config.options.expelled =
             Arc::new(move |reason| expelled.lock().push(format!("{id}: {reason}")));
-        let transport = GrpcTransport::new(Arc::new(Unencrypted));
+        let transport = GrpcTransport::new(Arc::new(Unencrypted), Default::default());
         let address_book = durahub_cluster::peer::Transport::addresses(&transport).unwrap();
         for ((from, to), proxy) in &self.proxies {
             if *from == id {

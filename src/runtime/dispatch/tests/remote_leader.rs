@@ -37,7 +37,7 @@ struct Member {
 
 impl Member {
     async fn start(number: u64, listener: TcpListener, members: BTreeMap<u64, String>) -> Member {
-        let transport = GrpcTransport::new(Arc::new(Unencrypted));
+        let transport = GrpcTransport::new(Arc::new(Unencrypted), Default::default());
         let change = |config: &mut NodeConfig| {
             config.options.peer_address = members[&number].clone();
             config.options.initial_members = members;

@@ -13,8 +13,8 @@ use tempfile::NamedTempFile;
 
 use super::bucket::{Bucket, error};
 use super::location::Drive;
-use super::machine::{HOUR, Machine};
 use super::wait_for_backups;
+use crate::cluster::machine::{HOUR, Machine};
 use crate::cluster::runbook::printed;
 
 /// Returns the argument for a node, and the line for a key file.

@@ -4,8 +4,8 @@ use harness::nodes::{Cluster, ClusterOptions};
 use harness::wait::until;
 
 use super::location::{Drive, choices, text_of};
-use super::machine::{HOUR, Machine};
 use super::{STORED, count_in_logs, lead_metadata, wait_for_backups};
+use crate::cluster::machine::{HOUR, Machine};
 use crate::cluster::runbook::printed;
 
 #[tokio::test(flavor = "multi_thread")]

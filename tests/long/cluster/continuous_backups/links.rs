@@ -7,7 +7,7 @@ use harness::wait::until_time;
 use tokio::task::JoinSet;
 
 use super::location::Drive;
-use super::machine::Machine;
+use crate::cluster::machine::Machine;
 
 /// Keeps all partitions busy through one node, so that a cut needs its pause.
 fn load(cluster: &Cluster, node: u64) -> JoinSet<()> {

@@ -3,14 +3,13 @@
 //!
 //! - [`numbers`], [`retention`], [`clocks`], [`chains`] and [`links`] each test one rule of the backups;
 //! - [`random`] mixes their faults;
-//! - [`location`], [`bucket`] and [`machine`] are what the tests need besides a cluster.
+//! - [`location`] and [`bucket`] are what the tests need besides a cluster.
 
 mod bucket;
 mod chains;
 mod clocks;
 mod links;
 mod location;
-mod machine;
 mod numbers;
 mod random;
 mod retention;
@@ -23,6 +22,7 @@ use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::server::previous_binary;
 use harness::wait::{output_time, until, until_time};
 
+use super::machine::{HOUR, Machine};
 use super::runbook::{printed, runbook};
 use location::{Drive, Location, reached, text_of};
 
@@ -63,8 +63,8 @@ async fn frozen_restore_keeps_an_instance_whose_retention_has_passed() {
     let drive = Drive::new();
     let location = &drive.location;
     let mut cluster = location.prepare_node(&[]).await;
-    let machine = machine::Machine::of(cluster.options_mut(1));
-    machine.set_clock(-2 * machine::HOUR);
+    let machine = Machine::of(cluster.options_mut(1));
+    machine.set_clock(-2 * HOUR);
     cluster.restart(1).await;
     let hub = |cluster: &Cluster, args: &[&str]| {
         let endpoint = format!("--endpoint=http://{}", cluster.grpc(1));
@@ -76,7 +76,7 @@ async fn frozen_restore_keeps_an_instance_whose_retention_has_passed() {
     client.start("a", "Greet", "").await;
     client.terminate("a", "").await;
     client.wait("a").await;
-    let at = location.next_restore_point_by(&cluster, 1, -2 * machine::HOUR).await;
+    let at = location.next_restore_point_by(&cluster, 1, -2 * HOUR).await;
     cluster.kill9(1);
 
     let (frozen, _) = restore(location, Some(at)).await;

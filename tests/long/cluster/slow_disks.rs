@@ -1,0 +1,52 @@
+//! A disk that stands still delays neither heartbeats nor probes.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
+use harness::wait::until_time;
+use tokio::time::timeout;
+
+use super::machine::Machine;
+use super::moves::transfer_leader;
+
+/// Followers elect another leader after half of this time without a heartbeat.
+const STANDSTILL: Duration = Duration::from_secs(3);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_stays_and_answers_probes_while_all_its_calls_wait_for_the_disk() {
+    let options = ClusterOptions { partitions: 1, early_moves: true, ..Default::default() };
+    let mut cluster = Cluster::prepare(options).await;
+    let machine = Machine::of(cluster.options_mut(1));
+    cluster.start_members_balanced().await;
+    let ids = Vec::from_iter((0..200).map(|number| format!("order-{number}")));
+    let (client, input) = (cluster.client(1), "x".repeat(5000));
+    for id in &ids {
+        client.start(id, "Order", &input).await;
+        client.terminate(id, "").await;
+    }
+    assert!(cluster.run_command(1, &["compact"]).status.success());
+    // The restart empties the caches.
+    cluster.restart_with(1, None).await;
+    cluster.wait_until_balanced(3).await;
+    transfer_leader(&cluster, 1, 1);
+    let (node, client) = (cluster.node(1), cluster.client(1));
+    let elections = || [2, 3].map(|id| cluster.node(id).log_lines("leading"));
+    let before = elections();
+
+    machine.block_reads(true);
+    let reads = join_all(ids.iter().map(|id| client.get(id)));
+    let probes = async {
+        until_time(CLUSTER_LIMIT, "node 1 serves no call", async || {
+            timeout(STANDSTILL, node.http_get("/metrics")).await.is_err()
+        })
+        .await;
+        for path in ["/livez", "/readyz", "/health"] {
+            assert_eq!(node.http_get(path).await.unwrap().0, 200, "{path}");
+        }
+        assert_eq!(elections(), before);
+        machine.block_reads(false);
+    };
+    let (states, ()) = tokio::join!(reads, probes);
+    assert!(states.iter().all(Option::is_some));
+}
