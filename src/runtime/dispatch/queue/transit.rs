@@ -30,7 +30,7 @@ impl HubQueue {
         let is_before_item =
             |end: &ChannelPosition| end.channel == item.channel && end.items < item.items;
         if stream.closed_channels.iter().any(is_before_item) {
-            self.end_delivery(key, lease.id, Cause::Resend);
+            self.end_unclaimed_delivery(key, lease.id, Cause::Resend);
         }
     }
 }
