@@ -95,6 +95,8 @@ pub struct Options {
     pub transport: Arc<dyn Transport>,
     /// Threads for the Raft groups. The transport and the peer port must use the same ones.
     pub raft_threads: DisklessThreads,
+    /// Function that one of these threads calls when the main threads have run no task for seconds. It gets a text for operators.
+    pub on_stuck: Arc<dyn Fn(&str) + Send + Sync>,
     /// Function that the node calls when the cluster rejects the node, for example because its data directory is new. The
     /// argument is one sentence with the reason. The node must not continue, so the default function ends the process.
     /// If an operator removes the node while it runs, the node does not call this function; see
@@ -156,6 +158,7 @@ impl Default for Options {
             replication_factor: 3,
             transport: Arc::new(NoPeers),
             raft_threads: DisklessThreads::default(),
+            on_stuck: Arc::new(|_| ()),
             expelled: Arc::new(|reason| {
                 tracing::error!("this node cannot go on, because the cluster rejects it: {reason}");
                 std::process::exit(EXPELLED_EXIT_CODE);

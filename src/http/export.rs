@@ -5,6 +5,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use durahub_api::model::{HubView, Instance, InstancePage, Time};
 use durahub_base::input::choice::one_of;
+use durahub_base::threads::on_main_threads;
 use futures::{StreamExt as _, stream};
 use serde_json::json;
 use tonic::Status;
@@ -21,15 +22,15 @@ pub(crate) async fn respond(hub: HubView, query: &str, format: &str) -> Result<R
     let (is_csv, disposition) =
         (format == "csv", format!("attachment; filename={}.{format}", hub.name));
     let first = hub.search(query, "", PAGE_ROWS, Default::default()).await?;
-    let later = stream::try_unfold(
-        (hub, query.to_owned(), first.next.clone()),
-        |(hub, query, next)| async move {
-            let Some(token) = next else { return Ok(None) };
-            let page = hub.search(&query, &token, PAGE_ROWS, Default::default()).await?;
-            let next = page.next.clone();
-            Ok::<_, Status>(Some((page, (hub, query, next))))
-        },
-    );
+    let later =
+        stream::try_unfold((hub, query.to_owned(), first.next.clone()), |(hub, query, next)| {
+            on_main_threads(async move {
+                let Some(token) = next else { return Ok(None) };
+                let page = hub.search(&query, &token, PAGE_ROWS, Default::default()).await?;
+                let next = page.next.clone();
+                Ok::<_, Status>(Some((page, (hub, query, next))))
+            })
+        });
     let mut separator = "\n";
     let mut row = move |instance: &Instance| match is_csv {
         true => csv_row(instance),

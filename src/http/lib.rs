@@ -261,7 +261,8 @@ async fn serve_connection(
     }
 }
 
-/// The port runs on diskless threads, which answer only the probes themselves.
+/// The port runs on diskless threads, which answer only the probes themselves. They also poll the body of each response, so
+/// a body that reads data must use [`on_main_threads`] too.
 async fn answer(
     mut router: Router,
     request: Request<hyper::body::Incoming>,

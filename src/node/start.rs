@@ -171,6 +171,9 @@ async fn start_partitions(
         tracing::error!("the cluster rejects this node, so the process ends: {reason}");
         logs::exit(EXPELLED_EXIT_CODE);
     });
+    // The next check of the partitions takes this back.
+    let health = ports.health.clone();
+    options.on_stuck = Arc::new(move |problem| health.fail(readiness::PARTITIONS, problem));
     options.fault = FaultHook::with_exit(|code| logs::exit(code));
     options.transport =
         Arc::new(GrpcTransport::new(security.peer_security(), options.raft_threads.clone()));

@@ -18,7 +18,8 @@
 //! - [`reachability`]: finds the groups whose leader this node cannot reach;
 //! - [`store_tasks`]: background tasks for the database and the data directory;
 //! - [`compaction_requests`]: compacts everything when an operator asks for it;
-//! - [`late_damage`]: finds damaged cold rows, and has their replica replaced.
+//! - [`late_damage`]: finds damaged cold rows, and has their replica replaced;
+//! - [`main_thread_watch`]: gives up the leaders of a node that serves no calls.
 
 pub(crate) mod admin_requests;
 mod compaction_requests;
@@ -27,7 +28,8 @@ mod formats;
 pub(crate) mod identity;
 pub(crate) mod join;
 mod late_damage;
-pub(crate) mod peer_requests;
+mod main_thread_watch;
+mod peer_requests;
 mod private_files;
 pub(crate) mod reachability;
 pub(crate) mod registration;
@@ -75,12 +77,12 @@ use crate::raft::log_purge::NodeLog;
 use crate::raft::snapshots::incoming::SnapshotAdmission;
 use crate::store::KeyValueEngine;
 use crate::store::log::flusher::Flusher;
-use crate::store::stall::watch_main_threads;
 use admin_requests::TRANSFER_RETRY_PAUSE;
 use data_dir::{DataDir, NodeIdentity};
 use formats::FormatUpgrade;
 use join::check_addresses;
 use late_damage::LateDamage;
+use main_thread_watch::MainThreadWatch;
 use reachability::Reachability;
 use registration::Registration;
 use removal::{Removal, refusal_hook};
@@ -193,6 +195,7 @@ impl Node {
         };
         config.options.transport = Arc::new(checked);
         let is_stopped = Arc::<AtomicBool>::default();
+        let are_main_threads_stuck = Arc::<AtomicBool>::default();
         let context = ReplicaContext {
             node: identity.node,
             cluster: identity.cluster_bytes().unwrap_or_default(),
@@ -208,6 +211,7 @@ impl Node {
             node_log: Arc::new(NodeLog::new(engine.disk_space().and_then(|it| it.disk_bytes()))),
             transport: Arc::clone(&config.options.transport),
             raft_threads: config.options.raft_threads.clone(),
+            are_main_threads_stuck: Arc::clone(&are_main_threads_stuck),
             tail_limit: (config.cache_bytes as usize / 8 / (partitions as usize + 1))
                 .clamp(1 << 20, 8 << 20),
             snapshot_every: config.options.snapshot_every,
@@ -262,8 +266,13 @@ impl Node {
             tokio::spawn(format_upgrade.run()),
         ];
         if options.raft_threads.exist() {
-            let watch = watch_main_threads(Arc::clone(&engine), options.fault.clone());
-            tasks.push(options.raft_threads.spawn(watch));
+            let watch = MainThreadWatch {
+                engine: Arc::clone(&engine),
+                fault: options.fault.clone(),
+                are_stuck: are_main_threads_stuck,
+                on_stuck: Arc::clone(&options.on_stuck),
+            };
+            tasks.push(options.raft_threads.spawn(watch.run()));
         }
         metrics::DAMAGED_PARTITIONS.set(0.0);
         if engine.cold_tier().is_some() {

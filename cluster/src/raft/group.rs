@@ -80,6 +80,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) node_log: Arc<NodeLog>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) raft_threads: DisklessThreads,
+    /// While this is true, the groups send no calls, so that they neither stay nor become leaders.
+    pub(crate) are_main_threads_stuck: Arc<AtomicBool>,
     pub(crate) tail_limit: usize,
     pub(crate) snapshot_every: u64,
     pub(crate) keep_entries: u64,
@@ -175,8 +177,13 @@ impl Group {
         .await?;
         log.check_complete(state.applied_state().await?.0)?;
         let transport = Arc::clone(&context.transport);
-        let network =
-            Network { node: context.node, group: id, shared: Arc::clone(&shared), transport };
+        let network = Network {
+            node: context.node,
+            group: id,
+            shared: Arc::clone(&shared),
+            transport,
+            is_silent: Arc::clone(&context.are_main_threads_stuck),
+        };
         let has_caught_up = record.stage() == ReplicaState::Active;
         // A replica whose last vote names itself has promised nothing to another node.
         let has_old_promise = log.voted_for().is_some_and(|node| node != context.node);

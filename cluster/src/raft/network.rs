@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,8 @@ pub(crate) struct Network {
     pub(crate) group: GroupId,
     pub(crate) shared: Arc<SharedGroupState>,
     pub(crate) transport: Arc<dyn Transport>,
+    /// While this is true, all calls fail without being sent.
+    pub(crate) is_silent: Arc<AtomicBool>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -71,6 +74,10 @@ impl Connection {
         request: &Q,
         response_time: Duration,
     ) -> Rpc<A> {
+        if self.network.is_silent.load(Ordering::Relaxed) {
+            let error = io::Error::other("this node serves no calls");
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         let payload =
             codec::encode(request).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         let call = Call { group: self.network.group, method, payload: Bytes::from(payload) };

@@ -5,15 +5,13 @@
 //! sled, during which the log would go on. So no call gets more than [`PERIODS_MAX`] periods.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::{FaultHook, KeyValueEngine};
+use super::KeyValueEngine;
 use crate::host::spawn_blocking;
-use crate::threads::spawn_on_main_threads;
 
 pub(super) const PERIOD: Duration = Duration::from_secs(30);
 const PERIODS_MAX: u32 = 10;
@@ -49,20 +47,8 @@ pub(super) async fn run_unless_stuck<T: Send + 'static>(
     wait_unless_stuck(engine, spawn_blocking(call)).await
 }
 
-/// Reports a fault if all main threads are stuck. The heartbeats would go on, so no other node would take over.
-///
-/// This task must run on [diskless threads](crate::threads).
-pub(crate) async fn watch_main_threads(engine: Arc<dyn KeyValueEngine>, fault: FaultHook) {
-    loop {
-        sleep(PERIOD / CHECKS_PER_PERIOD).await;
-        let probe = spawn_on_main_threads(async { Ok(()) });
-        if let Ok(Err(error)) = wait_unless_stuck(&*engine, probe).await {
-            return fault.report(&format!("cannot serve any call: {error}"));
-        }
-    }
-}
-
-async fn wait_unless_stuck<T>(
+/// Waits for a task that needs the store. Fails if the task is stuck.
+pub(crate) async fn wait_unless_stuck<T>(
     engine: &dyn KeyValueEngine,
     mut running: JoinHandle<io::Result<T>>,
 ) -> Result<io::Result<T>, JoinError> {

@@ -1,4 +1,4 @@
-//! A disk that stands still delays neither heartbeats nor probes.
+//! A disk that stands still delays neither heartbeats nor probes. If it stays so, other nodes take over.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::moves::transfer_leader;
 const STANDSTILL: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_stays_and_answers_probes_while_all_its_calls_wait_for_the_disk() {
+async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives_way() {
     let options = ClusterOptions { partitions: 1, early_moves: true, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
     let machine = Machine::of(cluster.options_mut(1));
@@ -29,6 +29,7 @@ async fn leader_stays_and_answers_probes_while_all_its_calls_wait_for_the_disk()
     // The restart empties the caches.
     cluster.restart_with(1, None).await;
     cluster.wait_until_balanced(3).await;
+    transfer_leader(&cluster, 0, 2);
     transfer_leader(&cluster, 1, 1);
     let (node, client) = (cluster.node(1), cluster.client(1));
     let elections = || [2, 3].map(|id| cluster.node(id).log_lines("leading"));
@@ -45,8 +46,16 @@ async fn leader_stays_and_answers_probes_while_all_its_calls_wait_for_the_disk()
             assert_eq!(node.http_get(path).await.unwrap().0, 200, "{path}");
         }
         assert_eq!(elections(), before);
+
+        until_time(CLUSTER_LIMIT, "another node takes over", async || elections() != before).await;
+        cluster.client(2).start("meanwhile", "Order", "").await;
+        assert_eq!(node.http_get("/readyz").await.unwrap().0, 503);
+        assert_eq!(node.http_get("/livez").await.unwrap().0, 200);
         machine.block_reads(false);
     };
     let (states, ()) = tokio::join!(reads, probes);
     assert!(states.iter().all(Option::is_some));
+    cluster.wait_until_ready(1).await;
+    transfer_leader(&cluster, 1, 1);
+    assert!(client.get("meanwhile").await.is_some());
 }

@@ -75,6 +75,7 @@ fn new_context(engine: Arc<dyn KeyValueEngine>) -> Arc<ReplicaContext> {
         snapshots: None,
         transport: Arc::new(NoPeers),
         raft_threads: Default::default(),
+        are_main_threads_stuck: Arc::default(),
         tail_limit: 1 << 20,
         snapshot_every: 1_000,
         keep_entries: 10,

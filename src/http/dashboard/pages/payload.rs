@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use durahub_api::Call;
 use durahub_api::model::{Failure, HubView};
+use durahub_base::threads::on_main_threads;
 use futures::stream;
 use maud::html;
 use tonic::Status;
@@ -81,10 +82,12 @@ fn error_text(failure: &Failure) -> String {
 /// Sends the events of a history as JSON lines. The node reads each part only when the browser has taken the last one.
 async fn history(hub: HubView, id: &str, execution: &str) -> PageResult {
     let run = hub.execution_by_id(id, execution).await?;
-    let parts = stream::try_unfold((hub, run, 0), |(hub, run, from)| async move {
-        let events = hub.events(&run, from, usize::MAX).await?;
-        let lines: String = events.iter().map(|it| format!("{}\n", it.event)).collect();
-        Ok::<_, Status>(events.last().map(|last| (lines, (hub, run, last.index + 1))))
+    let parts = stream::try_unfold((hub, run, 0), |(hub, run, from)| {
+        on_main_threads(async move {
+            let events = hub.events(&run, from, usize::MAX).await?;
+            let lines: String = events.iter().map(|it| format!("{}\n", it.event)).collect();
+            Ok::<_, Status>(events.last().map(|last| (lines, (hub, run, last.index + 1))))
+        })
     });
     Ok(Reply::Raw(download("history", Body::from_stream(parts))))
 }
