@@ -10,10 +10,13 @@
 //! | 2 `charge`, 3 `mail`, 4 failure | New code has thrown during the replay. | the failure, as a replay error |
 //! | 2 `charge`, 3 `mail`, 4 completion | New code has ended earlier. | `mail` and the completion |
 //!
+//! Code that has failed right after a request gives the same kind of answer after a repair. It fits its history, so it fails again.
+//!
 //! The leader calls this module before it proposes the turn. So unlike the repairs, its rules may change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use durahub_proto::wire::history_event::EventType;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
 use durahub_proto::wire::{
@@ -71,6 +74,14 @@ pub fn filter_last_turn(
     }
 
     let history = History::read(view, &at, &record);
+    let known = known_requests(&history);
+    let is_repeated = |it: &OrchestratorAction| {
+        step_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
+    };
+    if record.repair().is_rewinding() {
+        let ids = requests_of_failing_turn(&history);
+        actions.retain(|it| !(ids.contains(&it.id) && is_repeated(it)));
+    }
     if let Some(error) = error
         && !quotes_a_step(&error, &history)
         && stops_early(&history, end_id, actions)
@@ -78,11 +89,7 @@ pub fn filter_last_turn(
         let removed = actions.extract_if(.., |it| end_of(it).is_none()).collect();
         return Some(FilteredTurn { replay_error: Some(error), removed });
     }
-    let known = known_requests(&history);
-    let is_repeated = |it: &mut OrchestratorAction| {
-        step_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
-    };
-    let removed = actions.extract_if(.., is_repeated).collect();
+    let removed = actions.extract_if(.., |it| is_repeated(it)).collect();
     Some(FilteredTurn { replay_error: None, removed })
 }
 
@@ -181,6 +188,17 @@ fn known_requests(history: &History) -> BTreeSet<(i32, StepKind, &str)> {
         };
     }
     known
+}
+
+/// The ids of the requests in the last turn before a repair. The turns of earlier repairs may have followed it, and count too.
+fn requests_of_failing_turn(history: &History) -> BTreeSet<i32> {
+    let is_repair =
+        |index: &usize| matches!(history.event(*index), Some(EventType::ExecutionRewound(_)));
+    let repairs: BTreeSet<_> =
+        (0..history.stored).filter(is_repair).map(|it| history.turns[it]).collect();
+    let failing_turn = history.turns[..history.stored].iter().rfind(|it| !repairs.contains(it));
+    let is_since = |step: &Step| failing_turn.is_none_or(|turn| history.turns[step.first] >= *turn);
+    requests(history).filter(|(_, step)| is_since(step)).map(|(id, _)| id).collect()
 }
 
 /// The id of a history event.

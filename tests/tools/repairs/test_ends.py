@@ -32,3 +32,16 @@ def test_code_ends_at_once_beside_an_open_step(hub, sdk, cause):
             until(lambda it=instance: hub.client.get_orchestration_state(it).get_input()["end"] == "return")
         else:
             assert hub.end(instance) == {"return": "left", "raise": "failed"}[plan["end"]], instance
+
+
+@pytest.mark.parametrize("command", ["repair", "rewind"])
+@pytest.mark.parametrize("sdk", ["python", "javascript", "go"], indirect=True)
+def test_code_that_throws_right_after_a_call_fails_again_without_a_fix(hub, sdk, command):
+    hub.deploy(leaver)
+    hub.start(leaver, "order", {"open": "activity", "when": "last", "end": "raise", "cause": "event"})
+    hub.send("order", "leave")
+    assert hub.end("order") == "failed"
+    hub.await_step("order", name="pay", state="completed")
+    for _ in range(2):
+        hub.run(f"instance {command} order")
+        assert (hub.end("order"), hub.ledger.effects) == ("failed", ["pay"])

@@ -34,6 +34,34 @@ fn an_exception_in_a_passed_part_repeats_nothing() {
 }
 
 #[test]
+fn code_that_fails_right_after_a_request_fails_again_after_each_repair() {
+    let mut partition = TestPartition::upgraded();
+    let charge = partition.answer("a", vec![signal(1), schedule_activity(2)]).ready_activities();
+    partition.complete_activity(&charge[0], "paid");
+    let error = |id| fail_with(id, "ValueError", "sold out");
+    partition.answer("a", vec![signal(3), error(4)]);
+
+    for _ in 0..3 {
+        partition.try_repair(None).unwrap();
+        // Other code, which fails in a part that the history has passed.
+        assert_eq!(check(&partition, vec![signal(1), error(2)]), (vec![2], true));
+        assert_eq!(check(&partition, vec![error(3)]), (vec![3], true));
+
+        let (turn, mut actions) = (partition.next_turn("a").unwrap().id, vec![signal(3), error(4)]);
+        assert_eq!(check(&partition, actions.clone()), (vec![4], false));
+        let filtered = filter_last_turn(&partition.rows, &turn, &mut actions).unwrap();
+        assert_eq!(filtered.dropped().count(), 0, "nobody must be told to roll back");
+        partition.answer("a", actions);
+    }
+
+    // After a fix, the history has passed the request.
+    partition.try_repair(None).unwrap();
+    partition.answer("a", Vec::new());
+    partition.raise_event("a", "go");
+    assert_eq!(check(&partition, vec![signal(3), error(4)]), (vec![4], true));
+}
+
+#[test]
 fn the_error_of_a_step_is_never_held() {
     let mut partition = TestPartition::upgraded();
     let charge = partition.answer("a", vec![schedule_activity(1), signal(2)]).ready_activities();
