@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use durahub_proto::wire::GetInstanceRequest;
 use futures::future::join_all;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::wait::until_time;
@@ -12,9 +13,11 @@ use super::moves::transfer_leader;
 
 /// Followers elect another leader after half of this time without a heartbeat.
 const STANDSTILL: Duration = Duration::from_secs(3);
+/// A node whose disk still finishes the syncs of the log waits this long for its reads.
+const STUCK_READS: Duration = Duration::from_secs(300);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives_way() {
+/// Node 1 leads the partition, and must read the returned instances from its disk.
+async fn leader_with_cold_rows() -> (Cluster, Machine, Vec<String>) {
     let options = ClusterOptions { partitions: 1, early_moves: true, ..Default::default() };
     let mut cluster = Cluster::prepare(options).await;
     let machine = Machine::of(cluster.options_mut(1));
@@ -31,6 +34,12 @@ async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives
     cluster.wait_until_balanced(3).await;
     transfer_leader(&cluster, 0, 2);
     transfer_leader(&cluster, 1, 1);
+    (cluster, machine, ids)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives_way() {
+    let (mut cluster, machine, ids) = leader_with_cold_rows().await;
     let (node, client) = (cluster.node(1), cluster.client(1));
     let elections = || [2, 3].map(|id| cluster.node(id).log_lines("leading"));
     let before = elections();
@@ -58,4 +67,24 @@ async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives
     cluster.wait_until_ready(1).await;
     transfer_leader(&cluster, 1, 1);
     assert!(client.get("meanwhile").await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_whose_disk_stays_stuck_ends_and_names_the_cause() {
+    let (mut cluster, machine, ids) = leader_with_cold_rows().await;
+    let client = cluster.client(1);
+
+    machine.block_reads(true);
+    let reads = join_all(ids.iter().map(async |id| {
+        let request = GetInstanceRequest { instance_id: id.clone(), get_inputs_and_outputs: true };
+        client.rpc().get_instance(request).await
+    }));
+    let cause = "the process exits: cannot serve any call: the database has been stuck";
+    let end = until_time(STUCK_READS + CLUSTER_LIMIT, cause, async || {
+        cluster.log_text(1).contains(cause)
+    });
+    tokio::join!(reads, end);
+
+    assert_eq!(cluster.wait_for_end(1).await.code(), Some(74));
+    assert!(cluster.client(2).get(&ids[0]).await.is_some());
 }
