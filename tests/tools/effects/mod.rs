@@ -17,7 +17,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use harness::TestServer;
-use harness::nodes::Cluster;
+use harness::nodes::{Cluster, ClusterOptions};
 use harness::wait::output_time;
 
 use crate::sdks::{PROGRAM_LIMIT, Sdk, provider_worker};
@@ -52,6 +52,16 @@ async fn run_races(kind: &str, default_seeds: Range<u64>) {
     run_script(sdk.command("../../effects/race_run.py"), kind, default_seeds, None).await;
 }
 
+/// A kill can lose the result of an activity, which is then sent again after a minute. If its name has never succeeded, the default
+/// is ten minutes, which the programs would take for a hang.
+async fn start_cluster() -> Cluster {
+    let options = ClusterOptions { early_moves: true, ..Default::default() };
+    let mut cluster = Cluster::prepare(options).await;
+    cluster.add_args(&["--live-worker-grace=1m"]);
+    cluster.start_members_balanced().await;
+    cluster
+}
+
 async fn run_script(
     mut command: Command,
     kind: &str,
@@ -62,7 +72,7 @@ async fn run_script(
     let mut cluster = None;
     let server;
     let nodes = if std::env::var("EFFECT_NODES").is_ok_and(|count| count == "3") {
-        let cluster = &*cluster.insert(Cluster::start_with_early_moves().await);
+        let cluster = &*cluster.insert(start_cluster().await);
         (1..=3).map(|id| cluster.node(id)).collect()
     } else {
         server = TestServer::start_with_early_moves().await;
