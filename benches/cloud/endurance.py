@@ -2,7 +2,8 @@
 """Runs three nodes with 512 MiB on the modelled cloud disk, under a steady load and a retention.
 
 They store backups, one restarts, and one dies and is replaced. The number of orders is reached after a third of the time.
-Exits with 1 if an order was lost, or if a partition has waited for more than two seconds without an election.
+Exits with 1 if an order was lost, if a leader has changed without a fault, or if a call has waited for more than two seconds
+without an election. It also prints the pauses of the machine, which can cause both.
 
     benches/cloud/endurance.py target/release/durahub
 """
@@ -29,6 +30,9 @@ LONGEST_WAIT_SECONDS = 2
 # These instances are spread over all partitions.
 PROBES = 64
 REPORTS = 18
+# The leaders count as balanced if none has moved for this time.
+BALANCED_SECONDS = 30
+PAUSE_SECONDS = 0.3
 
 
 def say(text: str) -> None:
@@ -84,6 +88,26 @@ def watch_waits(cluster: Cluster, done: threading.Event) -> bool:
     return is_right
 
 
+def watch_elections(cluster: Cluster, has_fault: threading.Event, done: threading.Event) -> bool:
+    """Returns whether the leaders have changed only because of the faults."""
+    is_right, terms = True, cluster.terms()
+    while not done.wait(5):
+        terms, earlier_terms = cluster.terms(), terms
+        if terms > earlier_terms and not has_fault.is_set():
+            say(f"{terms - earlier_terms} elections without a fault")
+            is_right = False
+    return is_right
+
+
+def watch_pauses(done: threading.Event) -> None:
+    earlier = time.monotonic()
+    while not done.wait(0.02):
+        now = time.monotonic()
+        if now - earlier > PAUSE_SECONDS:
+            say(f"the machine has paused for {now - earlier:.1f} s")
+        earlier = now
+
+
 def describe(cluster: Cluster, node: int) -> str:
     metrics = HTTP.open(f"http://{address('http', node)}/metrics").read().decode()
     sizes = {name: float(value) / MIB for name, value in re.findall(r"^durahub_store_(\w+)_bytes (\S+)", metrics, re.MULTILINE)}
@@ -107,6 +131,15 @@ def replace(cluster: Cluster) -> None:
     cluster.add_process(4)
 
 
+def wait_until_balanced(cluster: Cluster) -> None:
+    """After a fault, the controller copies partitions and moves leaders."""
+    while any(sum(replica["voter"] for replica in partition["replicas"]) < 3 for partition in cluster.status()["partitions"]):
+        time.sleep(1)
+    terms = 0
+    while terms != (terms := cluster.terms()):
+        time.sleep(BALANCED_SECONDS)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="an optimized build of durahub")
@@ -124,13 +157,24 @@ def main() -> None:
         cluster = Cluster(stack, options.program, nodes=3, flags=flags)
         pool, done = stack.enter_context(ThreadPoolExecutor()), threading.Event()
         stack.callback(done.set)
-        checks = [pool.submit(run_orders, cluster, options.orders / retention, done), pool.submit(watch_waits, cluster, done)]
+        has_fault = threading.Event()
+        pool.submit(watch_pauses, done)
+        checks = [
+            pool.submit(run_orders, cluster, options.orders / retention, done),
+            pool.submit(watch_waits, cluster, done),
+            pool.submit(watch_elections, cluster, has_fault, done),
+        ]
+        began = time.monotonic()
         for step in range(1, REPORTS + 1):
-            time.sleep(seconds / REPORTS)
+            time.sleep(max(0, began + seconds * step / REPORTS - time.monotonic()))
             say("MiB of " + "; ".join(describe(cluster, node) for node in cluster.processes))
             if fault := faults.get(step):
                 say(fault.__name__)
+                has_fault.set()
                 fault(cluster)
+                wait_until_balanced(cluster)
+                has_fault.clear()
+                say("the fault is over")
         done.set()
         is_right = all(check.result() for check in checks)
         say(f"{len(list(Path(backups).iterdir()))} backups are stored")
