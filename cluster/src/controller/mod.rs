@@ -86,6 +86,8 @@ struct ControllerState {
     tried: Vec<(Step, Instant)>,
     /// Since when this node has a bad link.
     bad_link_since: Option<Instant>,
+    /// The reports of the previous round.
+    earlier_reports: BTreeMap<u64, NodeReport>,
 }
 
 impl Controller {
@@ -122,6 +124,7 @@ impl Controller {
                 last_transfer: Instant::now(),
                 tried: Vec::new(),
                 bad_link_since: None,
+                earlier_reports: BTreeMap::new(),
             };
             while is_leader(&leadership.borrow()) {
                 let pause = match self.run_step(&mut state).await {
@@ -146,6 +149,7 @@ impl Controller {
             return Ok(true);
         }
         let reports = self.reports.collect(&metadata).await;
+        let earlier_reports = std::mem::replace(&mut state.earlier_reports, reports.clone());
         state.tried.retain(|(_, tried)| tried.elapsed() < RETRY_STEP_AFTER);
         let tried = state.tried.iter().map(|(step, _)| step.clone()).collect();
         let mut view = ClusterView { tried, ..cluster_view(&metadata, &reports) };
@@ -166,10 +170,12 @@ impl Controller {
             return self.execute_steps(vec![step], &view, state).await.map(|()| true);
         }
         let Some(step) = next_step(&view) else { return Ok(false) };
-        if let Step::HandOver { .. } = step {
+        if let Step::HandOver { group, to } = step {
             let leader = step_leader(&step, &view);
             let only_balances = leader.is_some_and(|leader| view.nodes[&leader].may_lead());
-            if only_balances && state.last_transfer.elapsed() < BALANCE_INTERVAL {
+            let is_too_early = state.last_transfer.elapsed() < BALANCE_INTERVAL
+                || !reports.get(&to).is_some_and(|it| keeps_up(it, group, &earlier_reports));
+            if only_balances && is_too_early {
                 return Ok(false);
             }
             state.last_transfer = Instant::now();
@@ -242,6 +248,16 @@ impl Controller {
         let (group, method) = (GroupId(group), Method::ChangeReplicas);
         self.replica_changes.send_request(leader, group, method, &request).await
     }
+}
+
+/// Whether a node has applied all that the leader of a group had applied a round earlier.
+///
+/// A restarted node gets the missing log entries at once, but can need seconds to apply them. As a leader, it would serve no call
+/// meanwhile.
+fn keeps_up(node: &NodeReport, group: u32, earlier_reports: &BTreeMap<u64, NodeReport>) -> bool {
+    let own = node.groups.iter().find(|own| own.group == group);
+    own.zip(leader_report(group, earlier_reports))
+        .is_some_and(|(own, (_, leader))| own.applied_index >= leader.applied_index)
 }
 
 /// Creates the command that writes the first settings and nodes of a new cluster.
@@ -347,6 +363,21 @@ mod tests {
     use durahub_proto::peer::FollowerReport;
 
     use super::*;
+
+    #[test]
+    fn a_follower_that_has_only_stored_the_entries_does_not_keep_up() {
+        let report = |applied| {
+            let (leader, last_index, applied_index) = (Some(1), Some(900), Some(applied));
+            let group =
+                GroupReport { group: 4, leader, last_index, applied_index, ..Default::default() };
+            NodeReport { groups: vec![group], ..Default::default() }
+        };
+        let earlier = BTreeMap::from([(1, report(800))]);
+        assert_eq!(
+            [100, 799, 800].map(|it| keeps_up(&report(it), 4, &earlier)),
+            [false, false, true]
+        );
+    }
 
     #[test]
     fn a_follower_that_needs_a_snapshot_has_no_known_lag() {

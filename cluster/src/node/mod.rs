@@ -19,7 +19,7 @@
 //! - [`store_tasks`]: background tasks for the database and the data directory;
 //! - [`compaction_requests`]: compacts everything when an operator asks for it;
 //! - [`late_damage`]: finds damaged cold rows, and has their replica replaced;
-//! - [`main_thread_watch`]: gives up the leaders of a node that serves no calls.
+//! - [`main_thread_watch`]: gives up the leaders of a node whose calls stand still.
 
 pub(crate) mod admin_requests;
 mod compaction_requests;
@@ -43,7 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use durahub_proto::peer::Hello;
+use durahub_proto::peer::{Hello, NodeReport};
 use futures::future::{BoxFuture, join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
 use tokio::task::JoinHandle;
@@ -82,6 +82,7 @@ use data_dir::{DataDir, NodeIdentity};
 use formats::FormatUpgrade;
 use join::check_addresses;
 use late_damage::LateDamage;
+pub use main_thread_watch::GIVE_UP_TIME;
 use main_thread_watch::MainThreadWatch;
 use reachability::Reachability;
 use registration::Registration;
@@ -93,6 +94,8 @@ use store_tasks::{StoreTasks, store_command_set};
 const LEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// A follower that lacks at most this many log entries is as good a next leader as one that lacks none.
 const CURRENT_LAG: u64 = 16;
+/// A follower with more log entries that it has not applied yet would serve late as a leader.
+const UNAPPLIED_ENTRIES: u64 = 128;
 /// Pause between two checks whether a leaving node still leads a group.
 const LEAVING_PAUSE: Duration = Duration::from_millis(200);
 
@@ -513,13 +516,15 @@ impl<M: 'static> Node<M> {
                 let progress = partition.progress();
                 let others = progress.voters.iter().filter(|voter| **voter != identity.node);
                 let others = others.filter(|voter| !is_draining(voter));
-                // Reachable voters that are not slow come first, then those with the most log entries. Equally current
-                // voters share the leaders.
+                // Reachable voters that are not slow come first, then those that have applied their log, then those with the
+                // most log entries. Equally current voters share the leaders.
                 let to = others.max_by_key(|voter| {
                     let matched = progress.followers.get(voter).copied().flatten().unwrap_or(0);
                     let lag = progress.last_index.unwrap_or(0).saturating_sub(matched);
                     let load = (lag.max(CURRENT_LAG), leads.get(voter).copied());
-                    (received.contains_key(voter), slow != Some(**voter), Reverse(load))
+                    let report = received.get(voter);
+                    let has_applied = report.is_some_and(|it| has_applied_its_log(it, partition.id()));
+                    (report.is_some(), slow != Some(**voter), has_applied, Reverse(load))
                 });
                 let to = if progress.leader == Some(identity.node) { to.copied() } else { None };
                 to.into_iter().for_each(|to| *leads.entry(to).or_default() += 1);
@@ -587,4 +592,11 @@ impl<M: 'static> Node<M> {
         });
         try_join_all(waits).await.map(drop)
     }
+}
+
+fn has_applied_its_log(node: &NodeReport, group: GroupId) -> bool {
+    let own = node.groups.iter().find(|own| own.group == group.0);
+    own.is_some_and(|own| {
+        own.last_index.unwrap_or(0) <= own.applied_index.unwrap_or(0) + UNAPPLIED_ENTRIES
+    })
 }

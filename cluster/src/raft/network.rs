@@ -75,7 +75,7 @@ impl Connection {
         response_time: Duration,
     ) -> Rpc<A> {
         if self.network.is_silent.load(Ordering::Relaxed) {
-            let error = io::Error::other("this node serves no calls");
+            let error = io::Error::other("the calls of this node stand still");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
         let payload =

@@ -31,6 +31,7 @@ pub(crate) mod memory;
 pub(crate) mod recent_times;
 pub(crate) mod replica_record;
 pub(crate) mod reserve;
+pub(crate) mod running_reads;
 pub(crate) mod segments;
 pub(crate) mod sled;
 mod slow_reads;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use durahub_cluster::Leadership;
+use durahub_cluster::node::GIVE_UP_TIME;
 use durahub_cluster::partition::leader_search::REQUEST_SEARCH_TIMEOUT;
 use durahub_proto::peer::Lease;
 use parking_lot::Mutex;
@@ -18,10 +19,12 @@ use crate::partition::state_machine::Partition;
 /// Leases that the next leader has received are valid only if its term begins within this time.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A copy of leases is valid for this time. Gateways repeat a completion for longer, so a failover within this time loses
-/// no result. After a longer outage, the next leader sends all items again.
-pub(crate) const COPY_LIFETIME: Duration =
+/// Gateways repeat a completion for longer, so a failover within this time loses no result.
+pub(crate) const FAILOVER_TIME: Duration =
     REQUEST_SEARCH_TIMEOUT.saturating_sub(Duration::from_secs(2));
+
+/// After a longer outage, the next leader sends all items again. A stuck leader stops its copies before its failover begins.
+const COPY_LIFETIME: Duration = GIVE_UP_TIME.saturating_add(FAILOVER_TIME);
 
 /// A deferred item is tried once per second. So the gateways have at least a second for their kept results.
 const AFTER_LOST_QUORUM: Duration = Duration::from_secs(2);
@@ -194,5 +197,24 @@ impl LeaderTerms {
         leases: Vec<Lease>,
     ) {
         *self.state(partition).received_leases.lock() = Some((term, Instant::now(), leases));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dispatch::tests::test_node::start_dispatch;
+
+    #[tokio::test]
+    async fn the_last_copy_of_a_stuck_leader_outlasts_a_slow_election() {
+        let (node, dispatch, _leading) = start_dispatch().await;
+        let (terms, partition) = (LeaderTerms::new(1), &dispatch.partitions().all()[0]);
+        let slow_election = Duration::from_secs(3);
+        for (age, leases) in [(GIVE_UP_TIME + slow_election, 1), (Duration::from_secs(20), 0)] {
+            let copy = (1, Instant::now() - age, vec![Lease::default()]);
+            *terms.state(partition).copied_leases.lock() = Some(copy);
+            assert_eq!(terms.begin_term(partition, Some(2), 0).len(), leases, "{age:?}");
+        }
+        node.stop().await;
     }
 }

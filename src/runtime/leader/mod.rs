@@ -46,7 +46,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::dispatch::dispatcher::Dispatcher;
-use crate::dispatch::leader_terms::COPY_LIFETIME;
+use crate::dispatch::leader_terms::FAILOVER_TIME;
 use crate::dispatch::lease_transfer::LeaseTransfer;
 use crate::dispatch::limits::keeper;
 use crate::dispatch::reporting::hub_metrics::seconds;
@@ -349,7 +349,7 @@ impl PartitionLeader {
         let now = self.dispatcher.clock.now();
         // After a clock was ahead, the stored times are in the future, and the age is unknown.
         let may_be_old =
-            |it: &OpenItem| Duration::from_nanos(now.abs_diff(it.since)) > COPY_LIFETIME;
+            |it: &OpenItem| Duration::from_nanos(now.abs_diff(it.since)) > FAILOVER_TIME;
         let mut work = open.iter().filter(|it| !matches!(it.effect, Effect::TurnReady { .. }));
         !self.partition.is_only_member() && work.any(may_be_old)
     }

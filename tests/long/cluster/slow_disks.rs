@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use durahub_proto::wire::GetInstanceRequest;
+use durahub_proto::wire::purge_instances_request::Request;
+use durahub_proto::wire::{GetInstanceRequest, PurgeInstancesRequest};
 use futures::future::join_all;
 use harness::nodes::{CLUSTER_LIMIT, Cluster, ClusterOptions};
 use harness::wait::until_time;
@@ -69,6 +70,26 @@ async fn leader_whose_calls_all_wait_for_the_disk_answers_probes_and_later_gives
     assert!(client.get("meanwhile").await.is_some());
 }
 
+/// Only one thread waits, so the node still runs its other tasks.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_gives_way_if_one_command_waits_for_the_disk() {
+    let (cluster, machine, ids) = leader_with_cold_rows().await;
+    let elections = || [2, 3].map(|id| cluster.node(id).log_lines("leading"));
+    let before = elections();
+
+    machine.block_reads(true);
+    let request = Some(Request::InstanceId(ids[0].as_str().into()));
+    let mut rpc = cluster.client(2).rpc();
+    let purge = rpc.purge_instances(PurgeInstancesRequest { request, ..Default::default() });
+    let takeover = async {
+        until_time(CLUSTER_LIMIT, "another node takes over", async || elections() != before).await;
+        cluster.client(2).start("meanwhile", "Order", "").await;
+        machine.block_reads(false);
+    };
+    drop(tokio::join!(purge, takeover));
+    assert!(cluster.client(3).get("meanwhile").await.is_some());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_whose_disk_stays_stuck_ends_and_names_the_cause() {
     let (mut cluster, machine, ids) = leader_with_cold_rows().await;
@@ -79,7 +100,7 @@ async fn node_whose_disk_stays_stuck_ends_and_names_the_cause() {
         let request = GetInstanceRequest { instance_id: id.clone(), get_inputs_and_outputs: true };
         client.rpc().get_instance(request).await
     }));
-    let cause = "the process exits: cannot serve any call: the database has been stuck";
+    let cause = "the process exits: calls stand still: the database has been stuck";
     let end = until_time(STUCK_READS + CLUSTER_LIMIT, cause, async || {
         cluster.log_text(1).contains(cause)
     });

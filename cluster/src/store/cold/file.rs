@@ -18,6 +18,7 @@ use lsm_tree::{Cache, CompressionType, DescriptorTable, InternalValue, SeqNo, Ta
 use parking_lot::Mutex;
 
 use crate::platform::{self, FileExt as _};
+use crate::store::running_reads::record_progress;
 use crate::store::state::checksum::RowSum;
 use crate::store::{damaged, is_damaged, with_remedy};
 
@@ -184,6 +185,8 @@ impl ColdFile {
             Ok(table) => table.range((Bound::Included(from), Bound::Excluded(to))),
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
+        // A scan can pass many dead entries between two rows.
+        let entries = entries.inspect(|_| record_progress());
         Box::new(entries.map(|entry| entry.map(Entry::from).map_err(|it| self.note(to_io(it)))))
     }
 

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use super::running_reads::{RunningRead, record_progress};
 use crate::host::block_in_place;
 
 /// A faster read was probably served from memory, and does not count.
@@ -32,17 +33,21 @@ thread_local! {
 }
 
 /// Measures one call of the engine.
-pub(super) struct ReadTimer(Instant);
+pub(super) struct ReadTimer {
+    last_row: Instant,
+    _running: RunningRead,
+}
 
 impl ReadTimer {
     pub(super) fn start() -> Self {
-        Self(Instant::now())
+        Self { last_row: Instant::now(), _running: RunningRead::begin() }
     }
 
     /// Must be called after the read, and after each row of a scan.
     pub(super) fn count(&mut self) {
+        record_progress();
         let now = Instant::now();
-        let time = now - std::mem::replace(&mut self.0, now);
+        let time = now - std::mem::replace(&mut self.last_row, now);
         if time < DISK_READ {
             return;
         }

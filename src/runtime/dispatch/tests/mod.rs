@@ -22,7 +22,7 @@ mod redeliveries;
 mod remote_leader;
 mod sessions;
 mod streams;
-mod test_node;
+pub(super) mod test_node;
 mod trees;
 mod unread_streams;
 mod waiting_calls;
