@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// The links between all nodes. A link is a pair of node ids: sender and receiver.
 #[derive(Clone, Default)]
@@ -26,6 +26,7 @@ struct Shared {
     cut: watch::Sender<BTreeSet<(u64, u64)>>,
     /// The links that are slow.
     delays: RwLock<BTreeMap<(u64, u64), Duration>>,
+    resets: Notify,
     /// The node of each process id.
     pids: RwLock<BTreeMap<u32, u64>>,
 }
@@ -62,6 +63,11 @@ impl Links {
         self.0.delays.write().extend(links.into_iter().map(|link| (link, delay)));
     }
 
+    /// Closes all connections, as a restart of a proxy does.
+    pub fn reset(&self) {
+        self.0.resets.notify_waiters();
+    }
+
     pub fn heal(&self) {
         self.cut([]);
     }
@@ -87,10 +93,14 @@ impl Links {
         let _ = (client.set_nodelay(true), server.set_nodelay(true));
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        tokio::join!(
+        let both_directions = futures::future::join(
             self.forward(from_client, to_server, from, node),
             self.forward(from_server, to_client, node, from),
         );
+        tokio::select! {
+            _ = both_directions => {}
+            () = self.0.resets.notified() => {}
+        }
     }
 
     async fn forward(

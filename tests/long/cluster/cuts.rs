@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use crate::cluster::load::Load;
+use crate::cluster::moves::{AFTER_GRACE, transfer_leader};
 use crate::cluster::setting;
+use harness::Worker;
+use harness::actions::schedule_task;
 use harness::nodes::{Cluster, ClusterOptions};
 
 /// The links to cut, given the leader of partition 1 and the other two nodes.
@@ -78,4 +81,25 @@ async fn isolated_nodes_acknowledge_nothing_and_recover() {
     load.wait_for_write_in_every_partition(Instant::now()).await;
     cluster.wait_until_balanced(3).await;
     load.end(&cluster, "all nodes isolated").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_without_a_name_keeps_its_activity_when_the_nodes_connect_again() {
+    let options = ClusterOptions { partitions: 1, links: true, ..Default::default() };
+    let mut cluster = Cluster::prepare(options).await;
+    cluster.start_members_balanced().await;
+    transfer_leader(&cluster, 0, 2);
+    transfer_leader(&cluster, 1, 1);
+    let mut worker = Worker::connect(&cluster.client(3), Default::default()).await;
+    cluster.client(1).start("order", "Order", "").await;
+    let turn = worker.next_turn().await;
+    worker.complete_turn(&turn, vec![schedule_task(1, "Pay", "")]).await;
+    let running = worker.next_activity().await;
+    // Meanwhile the gateway reports that the item has arrived.
+    worker.expect_nothing(Duration::from_secs(1)).await;
+
+    cluster.links.reset();
+    worker.expect_nothing(AFTER_GRACE).await;
+    worker.complete_activity(&running, "once").await;
+    assert_eq!(worker.next_turn().await.history.result(1), Some(Ok("once".into())));
 }

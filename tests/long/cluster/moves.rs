@@ -18,7 +18,7 @@ use harness::wait::{blocking, until_time, within_time};
 use harness::{Client, Program, Worker, WorkerOptions};
 
 /// Work items of a lost worker are sent again within this time: the default grace period and a margin.
-const AFTER_GRACE: Duration = Duration::from_secs(7);
+pub(super) const AFTER_GRACE: Duration = Duration::from_secs(7);
 
 /// Orchestrations `Slow`, which run one activity and return its result.
 fn slow() -> Program {

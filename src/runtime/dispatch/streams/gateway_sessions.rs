@@ -112,9 +112,14 @@ impl GatewaySession {
                 open.room.get(kind).map_or(0, |credit| *credit as usize)
             });
             let origin = StreamOrigin { client: open.origin, opened: open.opened };
+            // After a broken channel, the gateway announces the same stream again. Its worker still runs its items.
+            let worker_id = match open.worker_id.is_empty() {
+                true => format!("stream {number} of {}", open.boot_id),
+                false => open.worker_id,
+            };
             let traits = StreamTraits {
                 sdk,
-                worker_id: open.worker_id,
+                worker_id,
                 origin: Some(origin).filter(|it| !it.client.is_empty()),
                 empty_filters_accept_all: open.empty_filters_accept_all,
             };

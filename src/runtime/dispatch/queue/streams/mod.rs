@@ -70,7 +70,8 @@ pub(crate) struct StreamOffer {
     /// Whether other nodes can send items to the worker too.
     pub(crate) has_other_leaders: bool,
     pub(crate) format: ItemFormat,
-    /// Identifies a worker that continues its items after it has opened a new stream. Empty for other workers.
+    /// A newer stream with the same value takes over the leases. It names a worker that continues its items after it has opened
+    /// a new stream, or else the stream at another node. Empty for the other streams of this node.
     pub(crate) worker: String,
     pub(crate) held: HeldItems,
     /// `None` if the worker always closes a stream that it no longer reads.
