@@ -96,6 +96,11 @@ impl ColdGroup {
         if let Some(change) = self.change_if_used() {
             // After a crash, the copy of the manifest can still list such files.
             change.commit(ColdRows::clone(&self.rows()))?;
+            // The operator may have put a missing file back, and it is the only copy of its rows.
+            if LostDirectory::has_files_of(self) {
+                let files = change.unlisted_files()?.into_iter().filter(|path| !is_mark(path));
+                LostDirectory::of(self).keep(files)?;
+            }
             change.remove_unlisted_files()?;
         }
         self.is_checked.store(true, Ordering::SeqCst);

@@ -15,9 +15,13 @@ pub(super) struct LostDirectory {
 
 impl LostDirectory {
     pub(super) fn of(group: &ColdGroup) -> Self {
-        let lost = group.directory.with_file_name("lost");
-        let mut paths = (1..=u32::MAX).map(|it| lost.join(format!("{}-{it}", group.number)));
+        let mut paths = (1..=u32::MAX).map(|number| path_of(group, number));
         Self { group: group.number, path: paths.find(|path| !path.exists()).unwrap_or_default() }
+    }
+
+    /// Whether a last resort has dropped files of the group, and the operator has not given them up yet.
+    pub(super) fn has_files_of(group: &ColdGroup) -> bool {
+        path_of(group, 1).exists()
     }
 
     /// Renames these files into the directory, and skips the missing ones.
@@ -38,4 +42,8 @@ impl LostDirectory {
         }
         Ok(())
     }
+}
+
+fn path_of(group: &ColdGroup, number: u32) -> PathBuf {
+    group.directory.with_file_name("lost").join(format!("{}-{number}", group.number))
 }

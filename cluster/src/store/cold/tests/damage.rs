@@ -263,6 +263,20 @@ fn each_last_resort_keeps_the_files_that_have_no_manifest() {
 }
 
 #[test]
+fn a_missing_file_that_turns_up_after_the_last_resort_is_kept() {
+    let replica = replica_with_cold_rows();
+    let file = replica.files()[0].clone();
+    let (missing, aside) =
+        (contents(&replica.files()[..1]), replica.directory.path().join("aside"));
+    fs::rename(&file, &aside).unwrap();
+    let replica = replica.reopen(ON);
+    replica.rows.verify(false).unwrap();
+
+    fs::rename(aside, file).unwrap();
+    assert!(lost(&replica.restart(ON), 2) == missing);
+}
+
+#[test]
 fn the_last_resort_keeps_the_hot_rows_if_the_directory_is_lost() {
     let mut replica = replica_with_cold_rows();
     replica.put('c', 10..11, 5);
