@@ -10,7 +10,8 @@
 //! | 2 `charge`, 3 `mail`, 4 failure | New code has thrown during the replay. | the failure, as a replay error |
 //! | 2 `charge`, 3 `mail`, 4 completion | New code has ended earlier. | `mail` and the completion |
 //!
-//! Code that has failed right after a request gives the same kind of answer after a repair. It fits its history, so it fails again.
+//! Code that has failed right after a request gives the same kind of answer after a repair, so it fails again. New code may have
+//! thrown there too, so none of its requests runs.
 //!
 //! The leader calls this module before it proposes the turn. So unlike the repairs, its rules may change.
 
@@ -78,14 +79,24 @@ pub fn filter_last_turn(
     let is_repeated = |it: &OrchestratorAction| {
         step_of(it).is_some_and(|(kind, name)| known.contains(&(it.id, kind, name)))
     };
-    if record.repair().is_rewinding() {
-        let ids = requests_of_failing_turn(&history);
-        actions.retain(|it| !(ids.contains(&it.id) && is_repeated(it)));
-    }
     if let Some(error) = error
         && !quotes_a_step(&error, &history)
         && stops_early(&history, end_id, actions)
     {
+        if record.repair().is_rewinding() {
+            let ids = requests_before_repair(&history);
+            let mut others = actions.clone();
+            others.retain(|it| !(ids.contains(&it.id) && is_repeated(it)));
+            if !stops_early(&history, end_id, &others) {
+                // The requests that the repair expects get their old failures, so that another repair is possible.
+                let expected = record.repair_turn();
+                others.retain(|it| {
+                    end_of(it).is_some() || expected.is_some_and(|turn| turn.repeats(it))
+                });
+                *actions = others;
+                return Some(FilteredTurn { replay_error: None, removed: Vec::new() });
+            }
+        }
         let removed = actions.extract_if(.., |it| end_of(it).is_none()).collect();
         return Some(FilteredTurn { replay_error: Some(error), removed });
     }
@@ -191,13 +202,13 @@ fn known_requests(history: &History) -> BTreeSet<(i32, StepKind, &str)> {
 }
 
 /// The ids of the requests in the last turn before a repair. The turns of earlier repairs may have followed it, and count too.
-fn requests_of_failing_turn(history: &History) -> BTreeSet<i32> {
+fn requests_before_repair(history: &History) -> BTreeSet<i32> {
     let is_repair =
         |index: &usize| matches!(history.event(*index), Some(EventType::ExecutionRewound(_)));
     let repairs: BTreeSet<_> =
         (0..history.stored).filter(is_repair).map(|it| history.turns[it]).collect();
-    let failing_turn = history.turns[..history.stored].iter().rfind(|it| !repairs.contains(it));
-    let is_since = |step: &Step| failing_turn.is_none_or(|turn| history.turns[step.first] >= *turn);
+    let last_turn = history.turns[..history.stored].iter().rfind(|it| !repairs.contains(it));
+    let is_since = |step: &Step| last_turn.is_none_or(|turn| history.turns[step.first] >= *turn);
     requests(history).filter(|(_, step)| is_since(step)).map(|(id, _)| id).collect()
 }
 

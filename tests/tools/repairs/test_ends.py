@@ -45,3 +45,30 @@ def test_code_that_throws_right_after_a_call_fails_again_without_a_fix(hub, sdk,
     for _ in range(2):
         hub.run(f"instance {command} order")
         assert (hub.end("order"), hub.ledger.effects) == ("failed", ["pay"])
+
+
+def test_bad_deploy_that_throws_right_after_a_call_refunds_nothing_after_a_repair(hub):
+    bugs = {"after the payment"}
+
+    def order(ctx, _):
+        try:
+            payment = ctx.call_activity("pay")
+            if "after the call" in bugs:
+                raise ValueError("bug")
+            yield payment
+        except ValueError:
+            ctx.call_activity("refund")
+            raise
+        if "after the payment" in bugs:
+            raise ValueError("bug")
+        return "paid"
+
+    hub.deploy(order)
+    hub.start(order, "order")
+    assert hub.end("order") == "failed"
+    bugs.add("after the call")
+    hub.run("instance repair order")
+    assert hub.end("order") == "failed"
+    bugs.clear()
+    hub.run("instance repair order")
+    assert (hub.end("order"), hub.ledger.effects) == ("paid", ["pay"])

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 
 use durahub_proto::Text;
-use durahub_proto::wire::TaskFailureDetails;
 use durahub_proto::wire::orchestrator_action::OrchestratorActionType as Action;
 use durahub_proto::wire::send_entity_message_action::EntityMessageType as Message;
+use durahub_proto::wire::{OrchestratorAction, TaskFailureDetails};
 use prost::Message as _;
 
 use crate::command::{CompleteActivity, Feature};
@@ -76,6 +76,18 @@ impl Plan<'_> {
         if self.has(Feature::LostSteps) {
             record.postpone_repair_turn();
         }
+    }
+}
+
+impl RepairTurn {
+    /// Whether an action requests a step that the repair has removed. In a turn that ends the code, such a step does not run.
+    pub(crate) fn repeats(&self, action: &OrchestratorAction) -> bool {
+        let kind = action.orchestrator_action_type.as_ref();
+        let Some(request) = kind.and_then(|it| request_of_action(action.id, it)) else {
+            return false;
+        };
+        let mut removed = self.steps.iter().filter(|step| step.failure.is_some());
+        removed.any(|step| (step.id, step.name_hash) == (request.id, request.name_hash))
     }
 }
 

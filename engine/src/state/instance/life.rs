@@ -194,7 +194,11 @@ impl InstanceRecord {
 
     /// Whether the next turn decides whether the steps of a repair run again.
     pub(crate) fn awaits_repair_turn(&self) -> bool {
-        self.life.code().is_some_and(|code| code.repair_turn.is_some())
+        self.repair_turn().is_some()
+    }
+
+    pub(crate) fn repair_turn(&self) -> Option<&RepairTurn> {
+        self.life.code()?.repair_turn.as_deref()
     }
 
     /// The wait for the running steps and the descendants. See also [`InstanceRecord::requested_cancel`].

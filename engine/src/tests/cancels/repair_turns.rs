@@ -7,6 +7,7 @@ use crate::event;
 use crate::read::{TurnBudget, TurnEvents};
 use crate::repair::Problem::Refused;
 use crate::repair::Treatment::*;
+use crate::repair::filter_last_turn;
 use crate::state::SkipReason;
 use crate::state::tables::TASKS;
 use crate::tests::repairs::partition::{fail, fail_with};
@@ -118,6 +119,47 @@ fn code_that_fails_before_the_repeated_step_needs_a_person() {
         partition.answer("a", [request_of_step, vec![fail("KeyError")]].concat());
         partition.pass(request(&["a"], false, 2), &[("a", treatment)]);
     }
+}
+
+impl TestPartition {
+    /// Takes a turn that the leader has checked and does not hold. Returns how many activities may run.
+    fn begun_after_check(&mut self, mut actions: Vec<wire::OrchestratorAction>) -> usize {
+        let turn = self.next_turn("a").unwrap().id;
+        assert_eq!(filter_last_turn(&self.rows, &turn, &mut actions).unwrap().replay_error, None);
+        self.begun_by(actions)
+    }
+}
+
+#[test]
+fn new_code_that_throws_right_after_a_request_begins_no_step() {
+    let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
+    let pay = partition.begin_activity("a", 1);
+    partition.complete_activity(&pay, "paid");
+    partition.answer("a", vec![fail_with(2, "ValueError", "sold out")]);
+
+    partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+    let (pay, refund) = (schedule_activity(1), schedule_activity(2));
+    assert_eq!(
+        partition.begun_after_check(vec![pay, refund, fail_with(3, "ValueError", "bug")]),
+        0
+    );
+    partition.pass(request(&["a"], false, 2), &[("a", Continues)]);
+}
+
+#[test]
+fn code_that_throws_right_after_a_repeated_step_can_be_repaired_again() {
+    let mut partition = TestPartition { reports_ends: true, ..TestPartition::upgraded() };
+    let steps = partition.answer("a", vec![schedule_activity(1), schedule_activity(2)]);
+    let steps = steps.ready_activities();
+    partition.complete_activity(&steps[0], "reserved");
+    partition.fail_activity(&steps[1]);
+    partition.answer("a", vec![fail("TaskFailedError")]);
+
+    partition.pass(request(&["a"], false, 1), &[("a", Continues)]);
+    let answer =
+        vec![schedule_activity(1), schedule_activity(2), fail_with(3, "ValueError", "bug")];
+    assert_eq!(partition.begun_after_check(answer), 0);
+    partition.pass(request(&["a"], false, 2), &[("a", Continues)]);
 }
 
 impl TestPartition {
